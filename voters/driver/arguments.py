@@ -20,6 +20,7 @@ from trex_paxos.core.wire.frames import (
 from trex_paxos.core.wire.messages import Await, ClientRequest
 
 _TABLES: Final = ("config", "member", "lease", "claim")
+_PLAIN: Final = (str, bytes, int, float)
 _ARGUMENTS: Final = {"id": "member", "version": "slot"}
 """What the client's methods call these fields of a message."""
 
@@ -36,7 +37,10 @@ def check_argument(name: str, value: object, kind: object) -> None:
     except (TypeError, msgspec.ValidationError):
         wanted = kind.__name__ if isinstance(kind, type) else kind
         advice = ". Pass the lease's id, such as held.id or lock.lease" if name == "lease" else ""
-        raise TypeError(f"{name} must be {wanted}, not {value!r:.100}{advice}") from None
+        given = f"{value!r:.100}"
+        if isinstance(value, _PLAIN) and type(value) not in (*_PLAIN, bool):
+            given += f" (of type {type(value).__name__})"  # it may print like a valid value
+        raise TypeError(f"{name} must be {wanted}, not {given}{advice}") from None
 
 
 def check_fields(message: object) -> None:

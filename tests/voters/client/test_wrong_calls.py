@@ -139,7 +139,7 @@ async def test_closing_an_async_client_sets_lost(cluster, kind, name):
     ids=["plain", "check", "grace"],
 )
 async def test_closing_an_async_client_is_a_loss_for_its_registration(
-    cluster, options, is_reading, name
+    cluster, options, is_reading, name, caplog
 ):
     entered, lost = asyncio.Queue(), asyncio.Queue()
     read_began, is_closed, may_exit = asyncio.Event(), asyncio.Event(), asyncio.Event()
@@ -167,9 +167,19 @@ async def test_closing_an_async_client_is_a_loss_for_its_registration(
         assert not registration.joined
         assert await lost.get() is registration
         assert await registration.wait_lost() == 1
+        (loss,) = (each for each in caplog.records if "client.member.lost" in each.getMessage())
+        assert loss.trex_fields["why"].startswith("the client was closed")
         assert not task.done()  # the block is never cancelled
         may_exit.set()
         await task
+
+
+def test_the_error_for_a_subclass_of_str_names_that_class(client):
+    class Markup(str):
+        __slots__ = ()
+
+    with pytest.raises(TypeError, match=r"key must be str, not 'a' \(of type Markup\)"):
+        client.put(Markup("a"), "1")
 
 
 def test_the_exit_of_the_interpreter_does_not_set_lost(cluster, client, name):

@@ -176,6 +176,8 @@ class Holder:
         if self._holds:
             self._holds = False
             self._on_joined_scope.cancel()
+            if self._keeper.is_closed:
+                why = f"the client was closed while it was keeping member {self._id!r}"
             self.registration.is_removed = is_removed
             self.registration._set(None, Fenced(why), why if is_removed else "")
             self._count_loss(why)

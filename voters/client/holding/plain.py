@@ -95,6 +95,8 @@ class Registrar:
                 pause_s = min(2 * pause_s, OUTAGE_S_MAX)
                 continue
             pause_s = PAUSE_S_MIN
+            if self._keeper.is_closed:
+                loss = f"the client was closed while it was keeping member {self._id!r}"
             self.registration.losses += 1
             self._report("client.member.lost", Fenced(loss))
             if is_final:
