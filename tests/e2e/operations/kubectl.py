@@ -7,6 +7,7 @@ pods' network, carries out the request and replies with a shell script for the p
 from __future__ import annotations
 
 import os
+import pty
 import shlex
 import shutil
 import signal
@@ -41,18 +42,21 @@ class Kubectl:
         program.write_text(PROGRAM)
         program.chmod(0o755)
 
-    def run(self, block: str) -> tuple[int, str]:
-        """Run ``block`` on the operator's machine. Returns the exit status and the output."""
+    def run(self, block: str, typed: str | None = None) -> tuple[int, str]:
+        """Run ``block`` on the operator's machine. Returns the exit status and the output. With
+        ``typed``, its input is a terminal on which the operator has typed that text."""
         place = self.cluster.place
         shutil.rmtree(self._requests, ignore_errors=True)
         self._requests.mkdir()
         variables = {"PATH": f"{place}/bin:{BIN}:{os.environ['PATH']}"}
+        keyboard, keys = pty.openpty()
+        os.write(keyboard, (typed or "").encode())
         with (place / "terminal").open("w") as terminal:
             shell = subprocess.Popen(
                 ["sh", "-ec", block],
                 cwd=place,
                 env={**os.environ, **variables, "REQUESTS": str(self._requests)},
-                stdin=subprocess.DEVNULL,
+                stdin=subprocess.DEVNULL if typed is None else keys,
                 stdout=terminal,
                 stderr=terminal,
                 start_new_session=True,
@@ -70,6 +74,8 @@ class Kubectl:
         finally:
             if shell.poll() is None:
                 os.killpg(shell.pid, signal.SIGKILL)
+            os.close(keyboard)
+            os.close(keys)
         return shell.wait(), (place / "terminal").read_text()
 
     def reply_to(self, words: list[str]) -> str:

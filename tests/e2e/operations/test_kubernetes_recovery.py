@@ -219,10 +219,25 @@ def test_a_corrupt_journal_and_a_newly_formatted_volume_do_not_count_as_survivor
         segment.write_bytes(b"\xff" * 4096)
 
     command = confirmed(kubectl, SURVIVORS)
+    file = pods.place / "k8s" / "cluster.toml"
+    text = file.read_text()
+    file.write_text(text[: text.rindex("[[voters]]")])
+    assert "list different voters" in refusal(kubectl, command)
+    file.write_text(text)
+    (older := pods.place / "bin" / "trex").write_text("#!/bin/sh\nexit 2\n")
+    older.chmod(0o755)
+    assert "too old for this script" in refusal(kubectl, command)
+    older.unlink()
+    assert not kubectl.held
+
     output = refusal(kubectl, command)
     assert f"without the data of voter {home.name[-1]}" in output and "--accept-loss" in output
     snapshot = re.search(r"/var/lib/trex/\S+\.snapshot", output)[0]
     copy = re.search("`(kubectl [^`]* cat PATH > FILE)`", GUIDE.read_text())[1]
     succeed(kubectl, copy.replace("POD", home.parent.name).replace("PATH", snapshot))
-    succeed(kubectl, f"{command} FILE --accept-loss")
+    code, output = kubectl.run(f"{command} FILE", typed="\n")
+    assert code == 1 and "Type LOST" in output and "go back to the old cluster" in output, output
+    code, output = kubectl.run(f"{command} FILE", typed="LOST\n")
+    assert code == 0 and "ARE LOST" in output and "Revocations were taken" in output, output
+    assert "trex-voter format" not in output and "--after-slot" not in output, output
     assert keys(kubectl) == {"colour": "green", "size": "1"}
