@@ -51,7 +51,7 @@ def rotate_keys(*, asks: bool) -> None:
             "This finished an earlier rotation. If keys were stolen after it began, rotate again."
         )
     for process in sorted(left_behind):
-        to_do(f"Unless {process} was stolen, `send` it its credentials, and restart it.")
+        to_do(f"Use `send` to update {process}, and restart it. Skip this if it was stolen.")
 
 
 def _key_numbers() -> dict[str, list[int]]:

@@ -172,6 +172,18 @@ def other_cluster(cluster_id: str) -> list[str]:
     return _enabled("trex-") if is_other else []
 
 
+def enabled_voters() -> list[int]:
+    """The ids of the voters that start when this server boots."""
+    return [int(unit.partition("@")[2].partition(".")[0]) for unit in _enabled("trex-voter@")]
+
+
+def journal_elsewhere(text: str, voter: int) -> str:
+    """The voter's journal, if the cluster file ``text`` gives the voter other directories."""
+    own, sent = _directories(_text_in_use(text, voter), voter), _directories(text, voter)
+    is_same = [path.resolve() for path in own] == [path.resolve() for path in sent]
+    return "" if is_same or not any(own[1].glob("*.journal")) else str(own[1])
+
+
 def examine(text: str, voter: int) -> dict[str, object]:
     """The state of a voter's journal, as ``server.Journal`` describes it, and its snapshots."""
     text = _text_in_use(text, voter)
@@ -228,8 +240,7 @@ def clear_voter(text: str, voter: int, neighbours: list[int]) -> None:
     """Stop a voter, and set its data aside. ``neighbours`` are the voters that belong on this
     server. Any other voter is left over from earlier, and is stopped because it may hold the ports.
     """
-    enabled = {int(unit.partition("@")[2].partition(".")[0]) for unit in _enabled("trex-voter@")}
-    for each in sorted((enabled - set(neighbours)) | {voter}):
+    for each in sorted((set(enabled_voters()) - set(neighbours)) | {voter}):
         stop_voter(each, disables=True)
     directory, journal = _directories(text, voter)
     if journal.is_dir() and _is_running(voter, journal):
@@ -265,7 +276,9 @@ def leave_old_cluster(cluster_id: str) -> None:
     if units := _followers():
         _run("systemctl", "stop", *units)
     marker = ETC / "switched-to"  # so that a repetition leaves the new cluster's files alone
-    if marker.exists() and marker.read_text() == cluster_id:
+    # Until the new cluster file arrives, a reboot makes the listeners create old stores again.
+    has_new_file = _own_cluster_file().get("cluster_id") == cluster_id
+    if has_new_file and marker.exists() and marker.read_text() == cluster_id:
         return
     for unit in _enabled("trex-listener@"):
         _empty(DATA / f"listener-{unit.partition('@')[2].removesuffix('.service')}")
@@ -284,7 +297,8 @@ def join_new_cluster() -> bool:
     if units := _followers():
         _run("systemctl", "start", *units)
     if _enabled("trex-backup.timer"):
-        _run("systemctl", "start", "trex-backup")
+        # `start` would only wait for a run that is still trying to reach the old cluster.
+        _run("systemctl", "restart", "trex-backup")
     return bool(_enabled("trex-proxy-agent."))
 
 
@@ -297,6 +311,8 @@ def list_backups() -> list[str]:
 _STEPS: Final[tuple[Callable[..., object], ...]] = (
     is_installed,
     other_cluster,
+    enabled_voters,
+    journal_elsewhere,
     examine,
     salvage,
     stop_voter,

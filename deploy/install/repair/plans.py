@@ -36,6 +36,11 @@ class Recovery:
     """For each voter's id, the host where the new voter has been formatted."""
     is_running: bool = False
 
+    @property
+    def old_hosts(self) -> set[str]:
+        """The machines where an earlier voter must still be stopped."""
+        return {host for hosts in self.to_retire.values() for host in hosts}
+
     @classmethod
     def load(cls) -> Recovery | None:
         """The plan of the current cluster, if its recovery has work left."""

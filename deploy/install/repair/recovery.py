@@ -118,14 +118,16 @@ def _require_machines(cluster: ClusterFile, draft: ClusterFile) -> None:
             f"adding {' '.join(f'{each.id}=HOST' for each in gone)} to the command."
         )
     known = {each.host for each in cluster.voters.values()}
-    new = [each.host for each in draft.voters.values() if each.host not in known]
-    reasons = [reason for host in new for reason in server.objections_to(host, cluster)]
+    new = [each for each in draft.voters.values() if each.host not in known]
+    reasons = [reason for each in new for reason in server.objections_to(each.host, cluster)]
     if reasons:
         # Not a matter for ANYWAY, whose value changes halfway through a recovery.
         advice = (
             "If that cluster is no longer needed, disable these units. Then repeat the command."
         )
         raise RepairError("\n".join([*reasons, advice]))
+    for voter in new:
+        server.require_no_other_voter(voter.host, cluster, voter.id)
 
 
 def _note_moves(plan: Recovery, cluster: ClusterFile, draft: ClusterFile) -> None:
@@ -150,6 +152,8 @@ def _create_cluster(
             raise RepairError(difference)
         say(f"Warning: {difference} The new cluster gets the voters of the file.")
     reasons = remains.objections(left, given[0] if request.is_restore else None)
+    for host in dict.fromkeys(cluster.voters[number].host for number in left.journals):
+        reasons += server.objections_to(host, cluster)
     refuse_unless_confirmed(cluster.id, reasons)
     _require_machines(cluster, draft)
     # Show the whole list, because only `trex init` knows which certificates it will issue again.
@@ -167,6 +171,8 @@ def _create_cluster(
         seeds = copies if request.is_restore else remains.salvage(left, given, work)
         options = [word for seed in seeds for word in ("--seed", seed.absolute())]
         options += ["--accept-loss"] if request.accepts_loss else []
+        # If ~/trex/cluster is an outdated copy, only the servers know of later recoveries.
+        options += ["--after-slot", str(remains.highest_snapshot_slot(left, draft))]
         trex.run("init", work / "new", "--like", files.CLUSTER, "--scripted", *options)
 
     # The old text is kept for its comments. `trex init` has changed nothing else.
@@ -188,11 +194,7 @@ def _create_cluster(
 def _carry_out(plan: Recovery, cluster: ClusterFile) -> None:
     """The second half of a recovery."""
     to_do(f"Store a copy of {files.CLUSTER} offline. It has a new certificate authority.")
-    current = {(each.id, each.host) for each in cluster.voters.values()}
-    for key, hosts in plan.to_retire.items():
-        stale = [host for host in hosts if (int(key), host) not in current]
-        plan.to_retire[key] = server.retire(int(key), stale)
-    plan.save()
+    sending.retire_old_voters(plan, cluster, plan.old_hosts)
     if not plan.is_running:
         _format_voters(plan, cluster)
         _start_voters(cluster)

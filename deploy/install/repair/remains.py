@@ -101,6 +101,14 @@ def _newest_snapshot_slot(remains: Remains) -> int:
     return max((slot for slot in slots if slot % on_server.LIFE_SLOTS), default=0)
 
 
+def highest_snapshot_slot(remains: Remains, draft: ClusterFile) -> int:
+    """The highest slot of any snapshot on the machines that ``draft`` keeps, and so trusts."""
+    hosts = {each.host for each in draft.voters.values()}
+    voters = remains.cluster.voters
+    kept = (journal for number, journal in remains.journals.items() if voters[number].host in hosts)
+    return max((_slot_of(path) for journal in kept for path in journal.snapshots), default=0)
+
+
 @contextmanager
 def stopped(remains: Remains) -> Iterator[None]:
     """Stop the reachable voters. If the block fails, start again those that were running."""

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
-from repair import checks, files, machines, on_server, server
+from repair import checks, cluster_file, files, machines, on_server, server
 from repair.cluster_file import ClusterFile
 from repair.console import RepairError, say, to_do
 from repair.machines import Delivery
@@ -37,6 +37,7 @@ def send_everywhere(cluster: ClusterFile) -> None:
         if recovery and host in recovery.to_switch:
             _switch(host, cluster, deliveries)
         else:
+            _require_harmless(host, cluster)
             _send(host, cluster, deliveries)
 
     missed = _visit((each.host for each in deliveries), update)
@@ -46,6 +47,22 @@ def send_everywhere(cluster: ClusterFile) -> None:
     _fail_for(missed, "send_all")
 
 
+def _require_harmless(host: str, cluster: ClusterFile) -> None:
+    """Stop if replacing the cluster file on ``host`` would separate a process from its data."""
+    if reasons := server.objections_to(host, cluster):
+        raise RepairError(
+            f"{reasons[0]} Nothing was sent to it. If it missed a recovery, run: switch_over {host}"
+        )
+    for voter in (each for each in cluster.voters.values() if each.host == host):
+        step = on_server.journal_elsewhere
+        if journal := server.take_step(host, step, text=cluster.text, voter=voter.id):
+            raise RepairError(
+                f"Voter {voter.id} has its journal in {journal}, but {cluster_file.PATH} gives it "
+                f"other directories. Nothing was sent to {host}. Copy the voter's `directory` and "
+                f"`journal_directory` from {on_server.ETC}/cluster.toml on that machine."
+            )
+
+
 def switch_over(hosts: Sequence[str]) -> None:
     """Move machines that missed a recovery to the new cluster."""
     cluster = ClusterFile.read()
@@ -53,14 +70,32 @@ def switch_over(hosts: Sequence[str]) -> None:
         raise RepairError("This cluster has never been restored. To update machines, use send_all.")
     checks.working_cluster(cluster, cluster.voters)
     deliveries = [each for each in machines.deliverable() if each.host in hosts]
+    recovery = Recovery.load()
+    old_hosts = recovery.old_hosts & set(hosts) if recovery else set()
     for host in hosts:
-        if all(each.host != host for each in deliveries):
+        if host not in old_hosts and all(each.host != host for each in deliveries):
             raise RepairError(
-                f"{machines.PATH} lists no valid credentials for {host}. Add a line HOST USER NAME "
-                f"for each of them, such as `{host} trex listener`, and repeat the command."
+                f"{machines.PATH} lists no valid credentials for {host}, and the recovery has no "
+                "voter left to stop there. If the machine needs credentials, add a line HOST USER "
+                f"NAME for each, such as `{host} trex listener`, and repeat the command."
             )
-    machines.review((), deliveries, asks=False)  # the operator has just named these machines
-    switch_machines(cluster, deliveries)
+    for host in old_hosts:
+        server.require_reachable(host, "Its old voter has not been stopped.")
+    if recovery:
+        retire_old_voters(recovery, cluster, old_hosts)
+    if deliveries:
+        machines.review((), deliveries, asks=False)  # the operator has just named these machines
+        switch_machines(cluster, deliveries)
+
+
+def retire_old_voters(plan: Recovery, cluster: ClusterFile, hosts: Collection[str]) -> None:
+    """Stop the voters that a recovery has left behind on ``hosts``."""
+    current = {(each.id, each.host) for each in cluster.voters.values()}
+    for key, listed in plan.to_retire.items():
+        stale = [host for host in listed if (int(key), host) not in current]
+        missed = server.retire(int(key), [host for host in stale if host in hosts])
+        plan.to_retire[key] = [host for host in stale if host in missed or host not in hosts]
+    plan.save()
 
 
 def switch_machines(cluster: ClusterFile, deliveries: Sequence[Delivery]) -> None:

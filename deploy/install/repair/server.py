@@ -83,6 +83,19 @@ def objections_to(host: str, cluster: ClusterFile) -> list[str]:
     return []
 
 
+def require_no_other_voter(host: str, cluster: ClusterFile, number: int | None = None) -> None:
+    """Stop if ``host`` runs a voter of ``cluster`` other than ``number``. The cluster file may know
+    the machine by another name, and formatting a voter there would stop the one that it has."""
+    for other in take_step(host, on_server.enabled_voters):
+        if other != number and other in cluster.voters and cluster.voters[other].host != host:
+            listed, unit = cluster.voters[other].host, f"trex-voter@{other}"
+            raise RepairError(
+                f"{host} has {unit} enabled, and the cluster file has that voter on {listed}. If "
+                "these are two names for one machine, choose another machine. Otherwise, run "
+                f"`systemctl disable --now {unit}` on {host}, and repeat the command."
+            )
+
+
 def send_cluster_file(host: str, cluster: ClusterFile) -> None:
     """Copy a cluster file, which need not be the operator's current one."""
     with tempfile.TemporaryDirectory() as directory:

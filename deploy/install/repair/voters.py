@@ -103,7 +103,9 @@ def _check_replacement(cluster: ClusterFile, status: trex.Status, old: Voter, ne
         raise RepairError(
             f"The cluster needs voter {old.id} for its majority. Repair the other voters first."
         )
-    reasons = server.objections_to(new.host, cluster) if new.host != old.host else []
+    # Even the voter's own machine may have been given to another cluster since it failed.
+    if not (reasons := server.objections_to(new.host, cluster)):
+        server.require_no_other_voter(new.host, cluster, new.id)
     refuse_unless_confirmed(cluster.id, [*reasons, *_reasons_to_keep(cluster, status, old)])
 
 
@@ -139,7 +141,11 @@ def add_voters(hosts: Sequence[str], *, asks: bool) -> None:
     status = checks.working_cluster(cluster, [plan.id for plan in plans.values() if plan])
     for host in plans:
         server.require_reachable(host, "No voter was added.")
-    reasons = [reason for host in plans for reason in server.objections_to(host, cluster)]
+    reasons = []
+    for host in plans:
+        if not (objections := server.objections_to(host, cluster)):
+            server.require_no_other_voter(host, cluster)
+        reasons += objections
     refuse_unless_confirmed(cluster.id, reasons)
 
     model, unused = next(iter(cluster.voters.values())), _unused_id(cluster, plans)

@@ -397,3 +397,87 @@ def test_a_recovery_finds_the_newest_data_and_survives_the_loss_of_another_machi
         check_a_newer_snapshot_is_added_to_a_stale_survivor(operator)
         check_a_newer_backup_is_added_to_a_stale_survivor(operator)
         check_a_machine_is_replaced_halfway_through_a_restore(operator)
+
+
+def check_another_name_for_a_voters_machine_is_refused(operator):
+    pids = operator.machines.shared / "pids"
+    (pids / "trex1.lan").symlink_to("trex1")
+    words = "trex1.lan has trex-voter@1 enabled"
+    operator.refused("add_voters trex1.lan trex6", words)
+    anyway = operator.refused(RESTORE, "The cluster works")
+    operator.refused(f"{anyway} {RESTORE.strip()} 3=trex1.lan", words)
+    operator.refused(f"{anyway} replace_voter 3 trex1.lan", words)
+    assert operator.healthy_voters() == THREE
+
+
+def check_a_voter_keeps_the_directory_of_its_own_cluster_file(operator):
+    operator.stop(2)
+    edit = "sed -i s,/var/lib/trex/voter-2,/var/lib/trex/large,"
+    operator.on("trex2", "cp -a /var/lib/trex/voter-2 /var/lib/trex/large")
+    operator.on("trex2", f"{edit} /etc/trex/cluster.toml && systemctl start trex-voter@2")
+    operator.refused("send_all", "has its journal in /var/lib/trex/large/journal")
+    assert "/var/lib/trex/large" in operator.on("trex2", "cat /etc/trex/cluster.toml")
+    operator.on(OWN, f"{edit} ~/trex/cluster/cluster.toml")
+    operator.do("send_all")
+    assert "/var/lib/trex/large" in operator.on("app1", "cat /etc/trex/cluster.toml")
+
+
+def check_a_machine_of_another_cluster_is_left_alone(operator):
+    operator.lose_disk(3)
+    other = "trex init /etc/trex/other --voters 1 --base-port 7500 --data-dir /var/lib/trex"
+    operator.on("trex3", f"{other} && cp /etc/trex/other/cluster.toml /etc/trex")
+    operator.on("trex3", "systemctl disable trex-voter@3 && systemctl enable trex-voter@1")
+    theirs = operator.cluster_id("trex3")
+    words = "trex3 belongs to another cluster"
+    for command in (REPLACE, "send_all", RESTORE):
+        operator.refused(command, words)
+    operator.do("replace_voter 3 trex6")
+    operator.refused("add_voters trex3", words)
+    anyway = operator.refused(RESTORE, "The cluster works")
+    operator.refused(f"{anyway} {RESTORE.strip()} 3=trex3", words)
+    assert operator.cluster_id("trex3") == theirs
+    operator.on("trex3", "ls /etc/systemd/system/*.wants/trex-voter@1.service")
+    operator.on("trex3", "systemctl disable trex-voter@1")
+
+
+def check_machines_that_come_back_are_switched_over(operator):
+    command = f"{operator.refused(RESTORE, 'The cluster works')} {RESTORE.strip()} 3=trex3"
+    with operator.unreachable("app1", "trex6"):
+        operator.refused(command, "switch_over app1")
+    assert operator.is_running(3, "trex6")
+    operator.do("switch_over trex6")
+    assert not operator.is_running(3, "trex6")
+
+    operator.on("app1", "mount --bind /etc/trex/cluster.toml /etc/trex/cluster.toml")
+    operator.refused(SWITCH_OVER, "_send_files failed for app1")
+    operator.on("app1", "umount /etc/trex/cluster.toml")
+    # The machine reboots with the old cluster file. Its hourly backup waits for the old cluster.
+    operator.on("app1", "systemctl start trex-listener@app1")
+    operator.on("app1", "systemctl start trex-backup > /dev/null 2>&1 &")
+    until(
+        lambda: operator.machines.run("app1", "systemctl is-active trex-backup").returncode == 0, 60
+    )
+    operator.do(SWITCH_OVER)
+    assert "green" in operator.on("app1", SQL)
+    operator.on("app1", "ls /var/lib/trex-backup/trex-*.backup")
+
+
+def check_an_outdated_copy_of_the_directory_repeats_no_token(operator):
+    token = operator.put("colour", "red")
+    operator.on(OWN, "cd ~/trex && mv cluster lost && mv old-*-cluster cluster")
+    command = f"{RESTORE.strip()} 3=trex3"
+    anyway = operator.refused(command, "trex1 belongs to another cluster")
+    operator.on("trex3", "systemctl disable --now trex-voter@3")
+    operator.do(f"{anyway} {command}")
+    assert operator.put("colour", "blue") > token + LIFE_SLOTS // 2
+
+
+@pytest.mark.full
+def test_a_wrong_name_or_an_outdated_file_harms_no_machine(tmp_path):
+    with installed(tmp_path, 3, spare=("trex6",)) as operator:
+        operator.do(FETCH)
+        check_another_name_for_a_voters_machine_is_refused(operator)
+        check_a_voter_keeps_the_directory_of_its_own_cluster_file(operator)
+        check_a_machine_of_another_cluster_is_left_alone(operator)
+        check_machines_that_come_back_are_switched_over(operator)
+        check_an_outdated_copy_of_the_directory_repeats_no_token(operator)
