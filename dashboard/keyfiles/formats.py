@@ -80,7 +80,7 @@ def read_text(file: Path, bytes_max: int = FILE_BYTES_MAX) -> tuple[str, str]:
 
     def check(start: bytes) -> None:
         if (bytes(3) if start.startswith(_UTF_16) else bytes(1)) in start[:_START_BYTES]:
-            raise FileFaultError(f"{name} is not text: it holds zero bytes. Save it in UTF-8")
+            raise FileFaultError(f"{name} is not text: it contains NUL bytes. Save it in UTF-8")
 
     try:
         return name, text_of(read_file(file, bytes_max, check), name)

@@ -80,8 +80,9 @@ def cert_issue(
         typer.Option(
             "--follow",
             envvar="TREX_CERT_FOLLOW",
-            help="A writer may also receive the stream, as a listener does. The stream holds all "
-            "data, so this cannot be combined with --read-prefix.",
+            help="With the role writer, also allow this certificate to receive the stream, as a "
+            "listener does. The stream holds all data, so this cannot be combined with "
+            "--read-prefix.",
         ),
     ] = False,
     days: Days = None,

@@ -50,7 +50,9 @@ def import_(
     file: Annotated[
         Path,
         typer.Argument(
-            metavar="FILE", help="Plain, or compressed with gzip or xz; `-`: standard input."
+            metavar="FILE",
+            help="The file to import. It may be compressed with gzip or xz. Use `-` to read from "
+            "standard input.",
         ),
     ],
     format_: Annotated[

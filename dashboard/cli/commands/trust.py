@@ -79,7 +79,8 @@ def cert_trust(
         bool,
         typer.Option(
             "--follow",
-            help="A writer may also receive the stream, with all data.",
+            help="With the role writer, also allow the matching certificates to receive the "
+            "stream, as a listener does. The stream contains all of the cluster's data.",
         ),
     ] = False,
     common_name: Annotated[

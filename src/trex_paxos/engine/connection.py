@@ -185,7 +185,10 @@ class Connection(asyncio.Protocol):
         if magic != _MAGIC or not sender:
             raise ConnectionError("it uses an unknown protocol version. Upgrade this voter")
         if self.peer not in (0, sender) or receiver not in (0, self._me) or sender == self._me:
-            raise ConnectionError(f"voter {sender} is at this address. Correct the addresses")
+            raise ConnectionError(
+                f"voter {sender} is at this address, but the connection was meant for a different "
+                "voter. Check that each voter's TcpNetwork has the right address for every voter id"
+            )
         self.peer, self.is_ready, self.is_writable = sender, True, True
         self._timer.cancel()
         self.settled.set()
