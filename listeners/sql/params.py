@@ -23,6 +23,7 @@ _CASTS: Final = {
     datetime: "::TIMESTAMP",
     date: "::DATE",
 }
+_DECIMAL_DIGITS_MAX: Final = 38
 _COPY_BYTES_MAX: Final = 1 << 20
 
 
@@ -86,6 +87,8 @@ def _literal(value: object) -> str:
         return _literal(value.value)
     if isinstance(value, float | Decimal) and not Decimal(value).is_finite():
         return "(NULL::DOUBLE)"  # a plan with NaN is not valid JSON
+    if isinstance(value, Decimal) and value.adjusted() >= _DECIMAL_DIGITS_MAX:
+        return f"({value:E})"  # a DOUBLE, which is also how DuckDB binds such a parameter
     if value is None or isinstance(value, int | Decimal):
         return "(NULL)" if value is None else f"({value})"
     if isinstance(value, timedelta):

@@ -185,6 +185,7 @@ def test_a_plan_that_runs_out_of_memory_counts_as_no_plan(store):
         timedelta(days=-1, seconds=5, microseconds=7),
         Decimal("1E+20"),
         Decimal("12345678901234567890.5"),
+        Decimal("1" * 40),
         Decimal("NaN"),
         float("nan"),
         Enum("Level", {"HIGH": 2}, type=int).HIGH,
