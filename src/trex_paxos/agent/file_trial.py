@@ -1,8 +1,10 @@
-"""The dry run of rendered files for ``trex agent reload --fail-on-warning``.
+"""Finds out, before a reload, whether new settings would keep the agent from updating a file that
+it renders. This is part of the dry run of ``trex agent reload --fail-on-warning``.
 
-Each new or changed file is rendered to a temporary draft, and its ``check`` command runs on that
-draft. This happens in the listener's event loop, where it can take turns with the commands of the
-running files (``render.turns``), and where it cannot delay lease renewals.
+Each new or changed file is rendered to a temporary copy (the *draft*), and the file's ``check``
+command is run on that draft. The dry run takes place in the listener's event loop. There it cannot
+delay lease renewals, and it can take turns with the commands of the files that the agent is already
+rendering (see ``render.turns``).
 """
 
 from __future__ import annotations

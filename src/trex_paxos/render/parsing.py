@@ -1,11 +1,15 @@
-"""The filters ``bool`` and ``from_json``, which turn text into other values.
+"""Keys and member attributes are text, but a template may need a boolean or structured data. This
+module provides the Jinja2 filters ``bool`` and ``from_json``, which parse such text.
 
-``bool`` ignores case and surrounding white space. Invalid text in a key fails the whole file, but
-invalid text in a member only leaves that member out. From a member's JSON, a template can print
-only plain words, which excludes lists, objects and negative numbers.
+If a filter cannot parse a key's value, the whole file fails to render. If it cannot parse a
+member's text, only that member is left out. From a member's JSON, a template can print only *plain
+words*, which consist of ASCII letters, digits and a few punctuation marks (see ``words``). Lists,
+objects and negative numbers are not plain words.
 
-``bool`` reads true, yes, on and 1 as true, and false, no, off and 0 as false. If a template treats
-a value such as false as true, TRex logs ``render.template.doubted`` and still renders the file.
+``bool`` reads true, yes, on and 1 as true, and false, no, off and 0 as false. It ignores case and
+surrounding white space. Without the filter, the text "false" counts as true, like any non-empty
+string. If a template tests such a key's value directly, TRex logs ``render.template.doubted`` and
+still renders the file.
 """
 
 from __future__ import annotations

@@ -1,11 +1,14 @@
 """Keeps a ring's members in a rendered file when all of them lose their leases together.
 
 A member with a grace period is *silent* if it is down only because the lease of its process has
-ended. The leader removes silent members one by one, and a file is normally not replaced when its
-member list becomes empty. A file that followed each removal would therefore send all requests to
-the last member for as long as the outage lasted. To prevent that, removed members stay in the list
-while only silent members are serving, provided that there were at least SILENT_MIN of those. They
-are remembered only in memory, so a restart or a reload forgets them.
+ended. When a whole ring is silent, it fails open, so its members still receive requests. The leader
+then removes them one by one. If a proxy's file followed each removal, it would shrink to a single
+member. It would also stay that way, because a file is normally not replaced when its member list
+becomes empty. That one member would get all requests for as long as the outage lasted.
+
+To prevent that, removed members stay in the list while all the members that receive requests are
+silent, provided that there were at least SILENT_MIN such members. Removed members are remembered
+only in memory, so a restart or a reload forgets them.
 """
 
 from __future__ import annotations

@@ -1,15 +1,19 @@
-"""Replaces the rendered file, running its ``check`` command before and its ``then`` command after.
+"""Replaces a rendered file on disk. The user's ``check`` command validates the new text first, and
+the user's ``then`` command runs afterwards, for example to reload a proxy.
 
-Two hidden files stay beside the rendered one, and only TRex's user and root can open them. They
-contain only comments or empty lines, because Apache and Caddy also read hidden files when they
-include a directory:
+TRex keeps two hidden files beside the rendered file, and only TRex's user and root can open them:
 
-- ``.FILE.trex`` is the lock, and records whether ``then`` must still run after a crash.
-- ``.FILE.rings`` records the members that the file was rendered from. The old file is kept while
-  one of its rings is *idle*, meaning that no member is meant to be serving. This record then shows
-  whether the rest of the file is current.
+- ``.FILE.trex`` is a lock that keeps out other writers. It also records whether ``then`` still has
+  to run, so that a crash does not lose that step.
+- ``.FILE.rings`` records the members from which the file was rendered. While one of the file's
+  rings is *idle*, meaning that none of its members is meant to be serving, the old file is kept.
+  The recorded members then make it possible to tell whether the rest of the file is up to date.
 
-A new version keeps the old one's mode and owner, so only root can render another user's file.
+Both hidden files contain only comments or empty lines, because Apache and Caddy also read hidden
+files when they include a directory.
+
+A new version of the file keeps the old version's mode and owner, so only root can render another
+user's file.
 """
 
 from __future__ import annotations

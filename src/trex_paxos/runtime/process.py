@@ -1,18 +1,19 @@
-"""Start and exit of a TRex process: waiting for missing resources, signals and exit codes.
+"""Starts and stops a TRex process: waits for missing resources, handles signals, and chooses the
+exit code.
 
-After a power cut all machines start at once. Name service, addresses, disks and the correct time
-may become available some seconds after TRex starts. :func:`serve` waits for them. The exit code
-shows whether a restart can help:
+After a power cut, all machines start at the same time. DNS, network addresses, disks and the
+correct time may then become available only some seconds after TRex starts, so :func:`serve` waits
+for them. The exit code shows whether a restart can help:
 
-====  ==========================  ================================================================
-code  name                        means
-====  ==========================  ================================================================
-1     ``REFUSED``                 refused: configuration, credentials, a port that stays taken
-2                                 usage: a wrong flag
-3     ``BROKEN``                  disk, journal, store, or a rule of the protocol that was broken
-70    ``CRASHED``                 an error in the program, with its traceback in the log
-75    ``NOT_YET``                 something is missing that may come by itself: start it again
-====  ==========================  ================================================================
+====  ===========  ================================================================================
+code  name         meaning
+====  ===========  ================================================================================
+1     ``REFUSED``  the configuration or the credentials were rejected, or a port stayed in use
+2                  the command line has a wrong flag
+3     ``BROKEN``   the disk, journal or store has failed, or a rule of the protocol was violated
+70    ``CRASHED``  the program has a bug, and the traceback is in the log
+75    ``NOT_YET``  a resource is missing, but may appear by itself, so start the process again
+====  ===========  ================================================================================
 """
 
 from __future__ import annotations

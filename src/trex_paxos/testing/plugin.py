@@ -1,7 +1,7 @@
 """The pytest plugin: the fixtures ``trex_cluster`` and ``trex_client``, and the marker ``trex``.
 
-pytest loads this plugin in every run wherever TRex is installed. So only a fixture imports more of
-TRex.
+Wherever TRex is installed, pytest loads this plugin in every run, even if no test uses it. This
+module therefore imports the rest of TRex only when a fixture is used.
 """
 
 from __future__ import annotations

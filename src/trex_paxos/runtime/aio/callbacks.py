@@ -1,4 +1,7 @@
-"""Using anyio in a callback of the event loop, which runs outside any task."""
+"""Lets an event-loop callback use anyio.
+
+A callback runs outside any task, where anyio may be unable to detect that it is running on asyncio.
+"""
 
 from __future__ import annotations
 

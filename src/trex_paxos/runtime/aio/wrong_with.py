@@ -1,10 +1,12 @@
-"""Explains the mistake of using ``with`` where ``async with`` is needed.
+"""Raises a helpful error when a user writes ``with`` where ``async with`` is needed.
 
-Python's own ``TypeError`` only says that a protocol is not supported. The methods that raise a
-better one are hidden from type checkers, which find the mistake by themselves.
+Python's own ``TypeError`` only says that a protocol is not supported. TRex's async context managers
+therefore have an ``__enter__`` method that raises a ``TypeError`` with advice. The method is hidden
+from type checkers, so that they still report the mistake.
 
-The blocking objects have no such ``__aenter__``. Frameworks that accept both kinds of context
-manager look for that method first, and would take those objects for async ones.
+The opposite mistake, ``async with`` on a blocking object, gets no such help. It would need an
+``__aenter__`` method. Frameworks that accept both kinds of context manager look for that method
+first, and so would treat the blocking objects as async.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Listening sockets for HTTP, and the kind of authentication that each needs.
+"""Opens the listening sockets for HTTP, and decides whether a socket needs TLS or bearer tokens.
 
-The voter or listener process holds the sockets, and a child process serves on them. So clients that
-connect while the child restarts wait instead of being refused.
+The voter or listener process opens the sockets and keeps them open, while its child process serves
+the requests. Clients that connect while the child is restarting therefore wait instead of being
+refused.
 """
 
 from __future__ import annotations

@@ -1,8 +1,12 @@
-"""Reads two kinds of certificate that an HTTP or etcd port needs in order to decide on access.
+"""Reads two kinds of certificate that a listener's HTTP or etcd port needs in order to decide what
+a caller may do.
 
-A :class:`Foreigner` is a caller whose certificate comes from an external CA. The :class:`Ceiling`
-is the set of permissions in the listener's own write credentials. The permissions of callers with
-one of the cluster's certificates are read elsewhere (``core.access``).
+- A caller's certificate from an external certificate authority (CA). The code calls such a caller a
+  :class:`Foreigner`.
+- The certificate with which the listener forwards writes to the voters (its *write credentials*).
+  Its permissions limit those of the port's callers, so the code calls them the :class:`Ceiling`.
+
+If a caller has one of the cluster's own certificates, ``core.access`` reads its permissions.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Connecting to a host at whichever of its addresses works.
+"""Connects to a host that may have several addresses, of which only some work.
 
-The addresses are tried in order. While an attempt is slow, the next begins beside it, as in
-RFC 8305. Addresses that the resolver learns meanwhile are tried too.
+The addresses are tried in order. If an attempt is slow, the next one starts in parallel, as in RFC
+8305 ("Happy Eyeballs"), and the first connection to succeed is used. Addresses that a DNS lookup
+returns in the meantime are tried too.
 """
 
 from __future__ import annotations
