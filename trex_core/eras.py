@@ -1,9 +1,19 @@
-"""Eras: which voters vote on which slots.
+"""Determines which voters vote on which slots, so that the set of voters can change safely.
 
-The set of voters is stored in the log. A change that is committed in slot *n* starts a new *era* in
-slot *n* + ERA_SLOTS. Until then the new voters only learn, and no leader proposes that far ahead.
-So every node that has committed the slots up to *n* derives the same voters for the next ERA_SLOTS
-slots.
+An *era* is a range of slots with one set of voters. Changes to that set are stored in the log. A
+change that is committed in slot *n* starts a new era in slot *n* + ERA_SLOTS. Until then, the new
+voters copy the log without voting. Because of this delay, every process that has committed the
+slots up to *n* derives the same voters for the next ERA_SLOTS slots, and a leader never proposes
+beyond those slots.
+
+The rules below use these names:
+
+- ``Genesis`` is the value of the log's first slot. It lists the initial voters, and the incarnation
+  (id) of each one's disk.
+- ``fixed`` is the last slot that a voter knows to be committed.
+- ``after`` is a field of a change. It holds the slot of the previous change, as the sender knew it,
+  so that a late or repeated change does nothing.
+- An era is *coming* if its change has been committed, but its first slot has not been reached.
 
 E1  An era has a number, a first slot and seats. A *seat* is one disk of one voter. Era 0 starts
     with the first slot, and has the incarnations that Genesis lists. A voter's *current* era
@@ -12,7 +22,7 @@ E2  A change takes effect if ``after`` is the slot of the last effective change,
     and the seats have 1 to VOTERS_MAX distinct, ascending ids. Otherwise the change is committed
     without effect. A change of only keys or addresses applies at once and starts no era.
 
-Source of the window: Lamport, "Paxos Made Simple" §3 (the state machine changes its servers).
+The delay comes from Lamport, "Paxos Made Simple" §3 (the state machine changes its servers).
 """
 
 from __future__ import annotations

@@ -1,7 +1,11 @@
-"""Quorum systems: which sets of voters are enough to promise, and which to accept.
+"""Counts votes, and decides which sets of voters are large enough to act.
 
-All votes are counted here. A system can be constructed only if every promise quorum intersects
-every accept quorum. Source: PMS §2.2 (P2c); flexible quorums: Howard, Malkhi, Spiegelman 2016.
+A *promise quorum* is a set of voters whose promises elect a leader. An *accept quorum* is a set of
+voters whose acceptance commits a slot. By default, each is any majority. Paxos is safe only if
+every promise quorum shares a voter with every accept quorum, so the classes here reject any other
+configuration. All votes are counted here.
+
+Sources: Lamport, "Paxos Made Simple" §2.2 (P2c); flexible quorums: Howard, Malkhi, Spiegelman 2016.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""Roles and permissions.
+"""Decides what the holder of a certificate may do, using roles and permissions.
 
-A certificate names the holder and one role. A writer's certificate may also list the prefixes of
-the keys, member ids and locks that the writer may change, or grant the stream. A reader's or
-writer's certificate may list the prefixes that the holder may read (``reading``). All of this is in
-one URI among the certificate's subject alternative names (:func:`uri_of`). The URI includes the
-cluster id, so a certificate for another cluster is rejected even if both clusters have the same
-authority::
+A certificate names its holder and one role. A writer's certificate may also list the prefixes of
+the keys, member ids and locks that the writer may change, and may allow the writer to receive the
+stream. A reader's or writer's certificate may list the prefixes that the holder may read (see
+``reading``). All of this is encoded in one URI among the certificate's subject alternative names
+(:func:`uri_of`). The URI includes the cluster id, so a certificate for another cluster is rejected
+even if both clusters have the same certificate authority (CA)::
 
     trex://713aebdd2d7f3b65187def30e59a5205/writer/billing?prefix=app%2Fbilling%2F&read=app%2F
 
@@ -21,11 +21,12 @@ voter      exchange messages with voters; all that a listener may; while it has 
            writer may
 =========  =====================================================================================
 
-The queries of a service are reads, and its commands are commands. A certificate with prefixes may
+A *service* is a user's replicated class. Calling one of its queries counts as a read, and calling
+one of its commands counts as submitting a command. A certificate that is limited to prefixes may
 call neither, because TRex cannot know what a method reads or changes.
 
 This package is pure. TLS proves who holds a certificate, and callers check the validity period.
-Start reading with ``grants``, then ``roles``. ``outside`` has the rules for other authorities.
+Start reading with ``grants``, then ``roles``. ``outside`` has the trust rules for external CAs.
 """
 
 from trex_paxos.core.access.grants import (

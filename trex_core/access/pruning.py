@@ -1,8 +1,10 @@
-"""Decides when a serial number may be removed from the revocation list, and limits the list's size.
+"""Decides when a certificate's serial number may be removed from the revocation list, and limits
+the list's size.
 
-The list holds only serials, so their dates come from the certificate authority's directory. A
-serial that is unknown there stays on the list. This module is pure: callers pass in the clocks'
-times.
+A revoked certificate must stay on the list for as long as any process might still accept it. The
+list holds only serial numbers, so the certificates' dates come from the certificate authority's
+directory. A serial number that is unknown there stays on the list. This module is pure: callers
+pass in the current time on their own clock and on each voter's.
 """
 
 from __future__ import annotations

@@ -1,17 +1,19 @@
 """Tracks the commands submitted at this engine, so that each is applied at most once (guarantee P5
 in ``__init__``).
 
-Each run of the engine has one client session (``core.sessions``). The engine keeps forwarding a
-command to the leader until it sees the command in the log. The leader does not send the result,
-because the local state machine computes it.
+Each run of the engine, from startup to shutdown, has one client session (``core.sessions``). The
+engine keeps forwarding a command to the leader until it sees the command in the log. The leader
+does not send the result, because the local state machine computes it.
 
 A command gets its sequence number when it is first sent. Until then it cannot have been applied,
 and it may be dropped during an overload (``core.overload``).
 
-A storage that was rolled back, for example to a backup, reuses a boot number, and so would find the
-session of an earlier run. To detect that, the first command waits until all slots from before this
-start are applied. If the session then contains a command that this run did not send, the voter
-halts (P9).
+A run identifies its session by voter id, incarnation and boot number. If the storage is rolled
+back, for example to a backup, a new run reuses a boot number, and so may take an earlier run's
+session for its own. It could then mistake the result of an old command for that of a new command
+with the same sequence number. To detect that, the engine sends no command until it has applied all
+slots that were committed before it started. If the session then contains a command that this run
+did not send, the voter halts (guarantee P9).
 """
 
 from __future__ import annotations

@@ -1,11 +1,13 @@
-"""Detects divergence by checking that all voters' state machines give the same results. The
-comparison itself is in ``monitoring.comparison``.
+"""Detects divergence by checking that all voters' state machines give the same results for the same
+commands. The comparison itself is in ``monitoring.comparison``.
 
-Only equal states prove that a divergence is over, so the engine hashes its state for as long as one
-lasts. Unequal state hashes prove nothing, because machines with equal states may write different
-snapshots.
+Once results have differed, later equal results do not prove that the voters agree again. Only equal
+states prove that. So for as long as a divergence lasts, the engine also hashes snapshots of its
+state. Equal hashes show that the states are equal. Unequal hashes prove nothing, because machines
+with equal states may write different snapshots.
 
-The comparison is kept only in memory. Its findings are made durable by ``marks``.
+The comparison is kept only in memory. The module ``marks`` records its findings, so that they
+survive a restart.
 """
 
 from __future__ import annotations

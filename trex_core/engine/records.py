@@ -1,16 +1,18 @@
 """The format of the records in an engine's storage, and their validation at startup (guarantee P2
 in ``__init__``).
 
-A record is a frame (``wire.frames``) on the channel ENGINE_STORAGE. Its header identifies the
-cluster, the voter, the incarnation and the boot. The ``salt`` field counts how often all records
-have been replaced during that boot, and ``counter`` is the record's position in the list. The
-bodies are, in this order:
+Each record is a frame (see ``wire.frames``) whose ``channel`` field is ENGINE_STORAGE. The frame's
+header identifies the cluster, the voter, the incarnation and the boot number. An engine either
+appends records or replaces all of them. The header's ``salt`` field counts the replacements during
+that boot, and its ``counter`` field is the record's position in the list. The records contain, in
+this order:
 
-1. one :class:`Head`;
-2. the parts of a snapshot (``core.snapshot``), unless the storage has never started and was given
-   no state;
-3. arrays of the algorithm's records, with the checksums of ``results``. They may begin with the
-   snapshot's last slots (``log.Log``). A :class:`Halt` among them forbids another start.
+1. One :class:`Head`, which says how the storage was formatted and how many parts the snapshot has.
+2. The parts of a snapshot (``core.snapshot``). There are none if the storage has never been started
+   and was formatted without an initial state.
+3. Arrays of the Paxos algorithm's journal records, with checksums of the commands' results (see
+   ``results``). They may begin with the last few slots that the snapshot already covers (see
+   ``log.Log``). If a :class:`Halt` is among them, the engine refuses to start again.
 """
 
 from collections.abc import Iterable, Sequence

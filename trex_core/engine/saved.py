@@ -1,8 +1,9 @@
 """Saved states: backups of a state machine, from which a new cluster can be started.
 
-A saved state is a snapshot (``core.snapshot``) without the voters and sessions, whose chain field
-identifies the original cluster. The data and its last slot form a single checksummed byte string,
-so they cannot be separated.
+A saved state uses the snapshot format (``core.snapshot``), but lists no voters and no sessions. In
+place of the log's hash chain, it has a value that identifies the original cluster. It also records
+the last slot that this cluster may have used. The data and that slot number form a single
+checksummed byte string, so they cannot be separated.
 """
 
 from __future__ import annotations

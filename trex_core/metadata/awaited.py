@@ -1,5 +1,9 @@
-"""Supports waiting until members have applied a slot: selects the members to wait for, and the
-lease that identifies whose reports count for each of them."""
+"""Chooses the members to wait for when a caller waits until members have applied a slot.
+
+A member's progress is known from the reports of a listener that has the member's name. Several
+processes may use that name, so the request also gives each member's lease. The reports of the
+process that holds that lease are preferred, and for a data store's node no other reports count.
+"""
 
 from __future__ import annotations
 

@@ -1,13 +1,16 @@
-"""The encoding of a service's calls, results and snapshots, beside those of the metadata.
+"""Encodes the calls, results and snapshots of a *service*, which is a user's replicated class
+(``trex_paxos.service``).
 
-A service is a user's class that runs in the same log as the metadata (``trex_paxos.service``). This
-module does not need the class, so any replica can tell a service's data from metadata. To an older
-program, a service's commands and snapshots are metadata of feature level 255, so that program stops
-with ``TooOld``::
+A service shares the log with TRex's built-in state of keys, members, leases and locks, which the
+code calls the *metadata*. This module does not need the user's class, so any replica can tell the
+two kinds of data apart. A service's commands and snapshots begin like metadata of feature level
+255. A version of TRex that predates services therefore stops with ``TooOld`` instead of misreading
+them. The formats are::
 
-    request    0xC1 0xFF, then a MessagePack array (tag, fields in order)
-    snapshot   pieces, each a 4-byte big-endian length and its data: [255, 0]; the StateHead; the
-               pieces of the metadata; an empty piece. The rest is the service's own state.
+    request    the bytes 0xC1 0xFF, then a MessagePack array (tag, fields in order)
+    snapshot   a series of pieces, each a 4-byte big-endian length and its data. The pieces are
+               [255, 0], the StateHead, the pieces of the metadata, and an empty piece. All bytes
+               after that are the service's own state.
 """
 
 from __future__ import annotations

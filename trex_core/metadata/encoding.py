@@ -1,8 +1,12 @@
-"""The encoding of a whole metadata state, as it is stored in snapshots.
+"""Encodes the whole built-in state (keys, members, leases and locks) for snapshots, and decodes it.
 
-The encoding is a series of chunks, each a 4-byte big-endian length and a MessagePack array. The
-first chunk is (feature level, slot). From level 4 on, the second is (revision, compacted, deleted).
-The others hold rows: leases by id, then configuration by key, then members and claims by id.
+The encoding is a series of chunks, each a 4-byte big-endian length and a MessagePack array:
+
+1. The first chunk is (feature level, slot).
+2. From feature level 4 on, the second holds the fields of ``MetadataState`` that etcd's API needs:
+   (``revision``, ``compacted``, ``deleted``).
+3. The remaining chunks hold the rows: leases sorted by id, configuration entries by key, members by
+   id, and then claims by id. A *claim* is a place in the queue for a lock or an election.
 """
 
 from __future__ import annotations

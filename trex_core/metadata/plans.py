@@ -1,13 +1,14 @@
-"""Plans: ring changes in several steps, so that data can move before its owners change.
+"""Changes a ring in several steps, so that data can be copied before its owners change. Such a
+change is called a *plan*.
 
 A plan concerns one member and is stored in the configuration key ``ring-plans/MEMBER``, as a JSON
-object (:class:`Plan`). So every reader of the configuration sees the plans. Each step takes one
-slot:
+object (:class:`Plan`), so every reader of the configuration sees it. The *holders* of a range are
+the members that store it. Each step takes one slot:
 
-1. *prepared*: the ranges that will move are recorded. From now on, a write goes to both the current
-   and the future holders of its key (:func:`writers`).
-2. *started*: all writers do so. Each member that gains ranges fetches them from their current
-   holders, and then writes its own key (:func:`fetched_key`).
+1. *prepared*: the ranges that will move are recorded. From now on, a write must go to both the
+   current and the future holders of its key (:func:`writers`).
+2. *started*: all writers are now writing to both. Each member that gains ranges fetches them from
+   their current holders, and then writes a key to say that it has finished (:func:`fetched_key`).
 3. *finished*: in one slot, the ring changes and the plan is deleted. Or *cancelled*: the plan is
    deleted and the ring stays as it was.
 
@@ -15,14 +16,15 @@ The moves are recorded instead of derived again, because a member must keep a fe
 the plan is deleted, whatever happens to the ring meanwhile. A plan can be finished only if the ring
 would still change in exactly the recorded way.
 
-A plan of a named ring moves thousands of ranges, so the plan's key holds them packed: ``holders``
-lists the members once, and each item of ``packed`` is (start, end, before, after) with positions in
-that list.
+A plan for a named ring (any ring but the default) moves thousands of ranges, so they are stored
+compactly. The field ``holders`` lists each member once. Each item of the field ``packed`` is
+(start, end, holders before, holders after), and refers to members by their index in that list.
 
-The nodes of a store carry out their plans themselves (``nodes.steps``). Nothing else can change
-their ring, so such a plan records only the new places of the members, and no moves. From level 8
-on, such a plan may remove several nodes, or change the ring's settings. In a plan of settings,
-``member`` is the ring's prefix followed by ``@settings``.
+The nodes of a data store carry out their plans themselves (``nodes.steps``). Nothing else can
+change their ring, so such a plan records only the members' new zones, weights and tokens, and no
+moves. From feature level 8 on, such a plan may remove several nodes, or change the ring's settings.
+A plan that changes settings concerns no member, so its ``member`` field is the ring's prefix
+followed by ``@settings``.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""The one interface between the backbone and a service's state machine.
+"""Lets voters and listeners run a service without depending on the add-on that implements services.
 
-A service is a user's class that runs in the same log as the metadata. The add-on
-``trex_paxos.service`` implements this interface. Voters and listeners know nothing else of a
-service's machine, so you can read them without reading the add-on.
+A *service* is a user's class that is replicated through the same log as TRex's built-in state. This
+module defines the abstract class for a service's state machine, and the add-on
+``trex_paxos.service`` implements it. Voters and listeners use the machine only through this class,
+so you can read their code without reading the add-on.
 """
 
 from __future__ import annotations

@@ -1,6 +1,18 @@
 """Detects problems (*troubles*) in rings of members, such as a ring in which no member is serving.
 All tools and alerts report these troubles.
 
+The rules below use these words:
+
+- A member *serves* if requests may be routed to it. Its *holder* is the process that renews its
+  lease.
+- A member with a grace period is *silent* if it is down only because its holder's lease has ended.
+  A member is *failing* if it fails its health check.
+- A member is *well* if it is up or on standby, and *set aside* if an operator has drained it or set
+  it down.
+- After a restore from a backup, a member is *missed* if it was serving at the time of the backup,
+  and has neither come back nor been set aside.
+- A trouble that is *only worth knowing* is reported as information, not as a fault.
+
 - T1. No member of a ring serves, although one should. A ring whose members were all stopped or
   drained is only *idle*.
 - T2. A ring ignores the health of its members (``serving``, SV2).
@@ -19,7 +31,8 @@ All tools and alerts report these troubles.
   The count begins again when it is well or set aside, or has not been starting for RECENT_MS.
 - T9. T1 also holds while no member is up, and one is missed since a restore (``restoring``, RB2).
 
-Every voter keeps a record, so a new leader and a tool that starts later know the recent past.
+Every voter keeps a record of these events, so that a new leader, or a tool that starts later, also
+knows the recent past.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 date, has lasted long enough to be reported as a problem. The process's listener includes these
 problems in its reports.
 
+A report identifies the work by its *table* in the agent's TOML configuration, such as
+``[files.NAME]``. Time is *confirmed* while the voters keep confirming that the listener's state is
+up to date. A problem *counts* when it is included in the reports.
+
 - AP1. A problem counts once it has lasted for COUNTS_MS.
 - AP2. Only time that the voters have confirmed counts. Without them, nothing can be up to date.
 - AP3. The time of a pause that the operator has asked for does not count.
@@ -9,7 +13,7 @@ problems in its reports.
 - AP5. A report names the first tables of each kind, and counts the others. It has no error's text,
   which may hold secrets.
 
-Pure: the caller passes the time, in milliseconds of any monotonic clock.
+This module is pure: the caller passes in the time, in milliseconds on any monotonic clock.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
-"""Packs the state of a sharded service's buckets, as one group of voters sees them, into two bits
-per bucket."""
+"""Encodes the status of a sharded service's buckets compactly, for monitoring.
+
+A sharded service (an add-on) hashes its keys into *buckets*, and spreads the buckets over several
+clusters. For one cluster, each bucket is either being served there, leaving, arriving or elsewhere.
+This module packs that status into two bits per bucket.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,15 @@
 """The Paxos algorithm: ``step(config, state, event) -> (state, effects)``.
 
 Every protocol decision of a voter is made here. The caller, called the *shell*, does the I/O. The
-algorithm is multi-Paxos with one Prepare for a whole suffix of the log. PMS is Lamport's "Paxos
-Made Simple". ``fixed`` is the last slot that a voter knows to be committed. The code cites these
-rules where it follows them:
+algorithm is multi-Paxos, in which one Prepare covers all slots from a given slot onwards. The rules
+below use these terms:
+
+- A *promise quorum* is a set of voters that can elect a leader, and an *accept quorum* is a set
+  that can commit a slot. By default, each is any majority.
+- ``fixed`` is the last slot that a voter knows to be committed.
+- PMS is Lamport's "Paxos Made Simple". Tags such as I7 refer to ``invariants``.
+
+The code cites these rules where it follows them:
 
 R1  A candidate writes the promise for its ballot to disk before it sends Prepare, so no ballot is
     used twice (I7).
@@ -68,8 +74,8 @@ An *era* is a range of slots with one set of voters. An *incarnation* is the id 
 and a *seat* is that disk's right to vote in an era. A *tip* is a leader's last committed slot, with
 the hash chain up to it. ``genesis`` and ``eras`` are None until the first slot is committed here.
 
-A leader's ballot never changes. A higher ballot needs a new election with phase 1. Each Accept is
-given out once: ``sending`` paces and repeats it.
+A leader's ballot never changes. A higher ballot needs a new election, with a new Prepare. The
+algorithm emits each Accept only once, and ``sending`` paces and retransmits it.
 """
 
 from __future__ import annotations

@@ -1,5 +1,10 @@
 """Decides when a leader may serve a linearizable read. The voter and the engine share these rules.
 
+A leader may have been replaced without knowing it, and its state would then be stale. It therefore
+checks with numbered rounds of heartbeats. An *accept quorum* is a set of voters that can commit a
+slot, by default any majority. A new leader *recovers* the slots that earlier leaders may have left
+unfinished, by proposing them again.
+
 A leader may serve a read when three conditions hold:
 
 L1  An accept quorum has acknowledged a heartbeat round that began after the read arrived. So no

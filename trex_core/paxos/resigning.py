@@ -1,6 +1,12 @@
 """Decides when a leader hands over leadership because it cannot do its work, although it still
 exchanges heartbeats.
 
+Followers start no election while heartbeats arrive, so such a leader has to give up leadership
+(*resign*) by itself. There are two reasons to do so: its disk has stalled, or the values that it
+proposes do not reach the followers. In the rules below, a *sync* is a flush of the journal to disk,
+and a voter is *quick* unless its recent votes have been slow. A link *stands still* if it has no
+connection, or if bytes are waiting on it and none are being acknowledged.
+
 - RS1. A leader resigns only while the others are a working majority without it: they answer, have
   disk space, and report no stalled sync. Otherwise the election would fail, or bring a leader that
   can commit nothing and so renews no lease.

@@ -1,7 +1,9 @@
-"""Decides whether all listeners have reached a slot, by combining the rosters of listeners that
-several voters keep.
+"""Decides whether all listeners have applied a given slot.
 
-There is no list of the listeners that should exist, so "all" needs a careful definition:
+There is no list of the listeners that should exist. Each voter only keeps a *roster* of the
+listeners whose periodic reports it has received, and it misses reports while it is not *listening*:
+when it is stopped, paused or cut off. A *census* combines the rosters of several voters. A listener
+is *silent* if its reports have stopped arriving. These rules define what "all listeners" means:
 
 - N1. Every process counts that any voter knows, even if another process has the same name.
 - N2. A listener that was seen once counts until it says that it leaves, even if voters forget it.
@@ -10,7 +12,7 @@ There is no list of the listeners that should exist, so "all" needs a careful de
   shortly before the census began. In a new cluster, a majority that has always listened is enough.
 - N5. Nothing is said about all listeners if some may be left out, or if none is known.
 
-Pure: callers pass the time, in milliseconds of any monotonic clock.
+This module is pure: callers pass in the time, in milliseconds on any monotonic clock.
 """
 
 from __future__ import annotations

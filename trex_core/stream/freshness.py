@@ -1,8 +1,14 @@
 """Measures the *age* of a copy of the log, which bounds how stale it is. Voters, archives and
 listeners all measure it in the same way.
 
-An age of 2 s means that the copy has every slot that was committed more than 2 s ago. The leader
-measures its own age, and each node passes its age on with its newest slot:
+An age of 2 s means that the copy has every slot that was committed more than 2 s ago. The age is
+measured from the newest *confirmation*, which is the knowledge that no slot above a certain slot
+had been committed by a certain time. The leader gets confirmations from the replies to its
+heartbeats, and each node passes its age on with its newest slot.
+
+In the rules below, a *source* is a node from which a listener gets slots, and a *feed* is a
+connection on which it receives the stream. A *poll* asks a voter directly for its newest slot and
+that slot's age.
 
 - A1. The leader is confirmed as of when it *sent* a heartbeat that a majority has answered. No
   other leader can have committed a slot before then (``voters.server.voter_age``).
@@ -15,7 +21,8 @@ measures its own age, and each node passes its age on with its newest slot:
 
 Only durations pass between machines, so their clocks need not agree.
 
-Pure: the caller passes the time, in milliseconds of a clock that also counts a suspension.
+This module is pure: the caller passes in the time, in milliseconds on a clock that keeps running
+while the machine is suspended.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""The configuration keys as etcd's clients see them: bytes, in the order of bytes.
+"""Maps etcd's keys, which are arbitrary bytes, to TRex's configuration keys, which are text.
 
-An etcd key that is UTF-8 is stored as the configuration key with that text. Any other etcd key is
-stored as BYTES_PREFIX followed by the bytes in hexadecimal. Both forms keep the order of bytes, so
-a range is two runs of the state's keys, merged. The cluster's own keys do not exist for etcd's
-clients.
+An etcd key that is valid UTF-8 is stored as the configuration key with that text. Any other etcd
+key is stored as BYTES_PREFIX followed by its bytes in hexadecimal. Within each of these two forms,
+the stored keys sort in the same order as the original bytes. A range of etcd keys is therefore read
+by scanning each form in order, and merging the two results. The keys that TRex reserves for itself
+(HIDDEN) are invisible to etcd's clients.
 """
 
 from __future__ import annotations

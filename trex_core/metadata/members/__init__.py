@@ -1,7 +1,8 @@
 """Health, grace periods and routing for members that are ordinary servers, as opposed to the nodes
-of a store.
+of a data store.
 
 The state machine knows nothing about these features. Lease holders, operators and the leader record
-them in ordinary member attributes, called *marks* (see ``marks``), so that 0.5.0 listeners can
-follow the log unchanged.
+a member's status in ordinary member attributes, which the code calls *marks* (see ``marks``). The
+features therefore need no new commands, and listeners as old as TRex 0.5.0 can still follow the
+log.
 """

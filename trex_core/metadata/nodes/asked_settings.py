@@ -1,10 +1,12 @@
-"""The settings that an operator has asked for, until the plan that applies them has finished.
+"""Lets a data store's nodes apply new ring settings that an operator has requested, although the
+nodes have no permission to change those settings themselves.
 
-Nodes finish plans, but may not write the settings of their ring. So the operator leaves the new
-settings in a key, and in the same command writes the ring's ``replication_factor`` again, with the
-present value. That write needs the right to change the settings. While both keys have the same
-slot, they prove that somebody with this right has asked for exactly these settings. This is a part
-of level 8.
+New settings take effect in the last step of a *plan*, which is a ring change that copies the data
+first, and the nodes take that step. The operator therefore stores the requested settings in a
+separate key. In the same command, the operator rewrites the ring's ``replication_factor`` with its
+current value, which requires the permission to change settings. As long as both keys were last
+written in the same slot, they prove that somebody with that permission requested exactly these
+settings. This mechanism is part of feature level 8.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""A node's own work: which ranges to copy, from whom, what to report, and what may be deleted.
+"""Works out which ranges a data store's node must copy, which nodes to copy them from, how to
+report the finished copy, and which ranges the node may delete.
 
-A return and a fetch for a plan take the same steps (ST4 and ST12): begin an epoch, announce the
-epoch, copy, report. So each write either reaches the node in that epoch, or was stored at the
-source before the copy began. ``node.core.transfers`` takes these steps.
+A node copies data when it returns after being down, and when a ring change (a *plan*) gives it new
+ranges. In both cases it records in the log that it is starting a new copy (an *epoch*), announces
+the epoch, copies the data, and reports that it has finished. Each write therefore either reaches
+the node directly during that epoch, or was stored at the node being copied from before the copy
+began. These are rules ST4 and ST12 in ``__init__``. ``node.core.transfers`` carries out the steps.
 """
 
 from __future__ import annotations

@@ -1,10 +1,14 @@
-"""Reports of nodes that run but do not work, and the steps that take them out (ST14).
+"""Takes a data store's node out of service when it is still running but does not work (rule ST14 in
+``__init__``).
 
-A report is a key. A current node may be answering reads on the strength of its lease, so that node
-reads the report and steps down voluntarily. Others may take down only a node that answers no such
-reads. The report outlasts the lease, and puts the node *on probation* for later leases: the node
-then answers no read by the lease alone, so another failure does not hold up writes until the lease
-ends.
+Whoever notices the fault writes a *report* to a configuration key. A node that has all acknowledged
+writes may be answering reads by itself, relying only on its lease. Other processes must not mark
+such a node as down, so the node has to read the report and step down voluntarily. They may mark a
+node as down only if it answers no such reads.
+
+The report outlasts the node's lease, and puts the node *on probation* under later leases. A node on
+probation never relies on its lease alone to answer a read. If it fails again, others can therefore
+mark it as down, and writes do not have to wait for its lease to end.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""The keys by which a node informs operators. They are deleted when the node's lease ends.
+"""Defines the configuration keys through which a data store's node informs operators, for example
+of why it is still waiting for data. They are deleted when the node's lease ends.
 
-No rule of a data store depends on these keys. The only key here that the node does not write is the
-request with which the command ``may-stop`` asks a node to show that it works.
+None of the store's rules depends on these keys. The node writes all of them except one:
+``trex ring may-stop`` writes a key to ask the node to show that it works.
 """
 
 from __future__ import annotations

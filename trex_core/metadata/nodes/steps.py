@@ -1,12 +1,17 @@
-"""The plans of a ring of nodes: which plan is next, what a plan waits for, and the next step.
+"""Schedules the changes to a data store's ring: decides which change is next, what it is waiting
+for, and what its next step is.
 
-One plan of a ring is *started* at a time. The others are *prepared*, and wait in the order of their
-slots. A joining node needs no request: all waiting nodes join by one plan. A plan that cannot go on
-lets later plans pass, since one of them may remove the obstacle. So does a plan whose copies fail
-or stand still. That plan's next turn is twice as long, so a slow copy ends eventually.
+A *plan* is one ring change, carried out in steps so that data is copied first. Only one plan of a
+ring is *started* at a time. The others are *prepared*, and wait in the order of their slots. Nobody
+has to create a plan for a joining node: the nodes that are waiting to join are added together, by
+one plan.
 
-Every step is a transaction that holds only if the state on which the decision was based is
-unchanged. So any client may take any step.
+A plan that is blocked lets later plans go first, because one of them may remove the obstacle. A
+plan also gives way if its copying fails or makes no progress for some time. That time doubles
+whenever the plan gives way, so a slow copy eventually finishes.
+
+Every step is a transaction that takes effect only if the state on which it was based is unchanged.
+It is therefore safe for any client to take any step.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""The state machine's rules for nodes: their rows after each command, and what is rejected.
+"""Defines how commands change the member rows of a data store's nodes, and which commands the state
+machine rejects, for example because they would lose data.
 
-The texts of the rejections are a part of levels 7 and 8.
+The rejection messages are part of feature levels 7 and 8, and must not change.
 """
 
 from __future__ import annotations

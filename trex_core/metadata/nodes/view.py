@@ -1,5 +1,5 @@
-"""One ring of nodes as of a slot: where a key is written and read, and from whom a range may be
-copied."""
+"""A read-only view of a data store's ring at one slot. It says which nodes must receive a write of
+a key, which nodes may answer a read, and from which nodes a range may be copied."""
 
 from __future__ import annotations
 

@@ -1,8 +1,11 @@
-"""One writer's word: a complaint that is shown to operators, and takes no node out (ST14).
+"""Records a writer's unconfirmed complaint that a data store's node is failing. Operators see the
+complaint, but it does not take the node out of service (rule ST14 in ``__init__``).
 
-The code calls such a complaint a *word*. A complaint is only a word if too few owners have answered
-the writer, or if the writer is a gateway (not a node), whose own network may be at fault. A word
-has a separate key, which nodes of 0.4.0 ignore.
+The code calls such a complaint a *word*, because there is only one writer's word for it. A
+complaint is unconfirmed if too few of the key's owners have responded to the writer, or if the
+writer is a gateway (a writer that is not a node), whose own network may be at fault. It is stored
+in a different key from a confirmed report (see ``faults``), and nodes that run TRex 0.4.0 ignore
+that key.
 """
 
 from __future__ import annotations

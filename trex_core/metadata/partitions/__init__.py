@@ -1,3 +1,6 @@
-"""What every replica knows of groups of workers: their keys (``layout``), and the check that keeps
-a group from being deleted by accident (``guard``). ``partitions.core`` lists the cited rules.
+"""The state machine's support for *groups of workers*, an add-on that divides partitions of work
+among processes.
+
+``layout`` defines the keys in which a group is stored, and ``guard`` keeps a group from being
+deleted by accident. The numbered rules that these modules cite are listed in ``partitions.core``.
 """

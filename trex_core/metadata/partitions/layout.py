@@ -1,22 +1,25 @@
-"""The keys of a group of workers, the JSON records in them, and their limits.
+"""Defines how a group of workers is stored: its keys, the JSON records in them, and their limits.
 
-All keys of the group G begin with ``partitions/G/``::
+A group divides its *partitions* of work among its *workers*. One worker, the *planner*, decides
+which worker should own which partition. All keys of the group G begin with ``partitions/G/``. The
+table gives the rest of each key, the type of its record, and its meaning. W is a worker and P is a
+partition. A key that is "on" a lease is deleted when that lease ends::
 
-    group          Group       what the partitions are
-    names/P        Mark        in a group of names: the partition P exists
-    workers/W      Presence    the worker W runs; on W's lease
+    group          Group       which partitions the group has
+    names/P        Mark        P exists (only in a group whose partitions have names)
+    workers/W      Presence    W is running; on W's lease
     troubles/W     Troubles    W's functions that do not work as they should; on W's lease
-    drained/W      Drain       an operator keeps work away from W
-    assigned/W     Assigned    what W should own; on a separate lease during a grace time
+    drained/W      Drain       an operator is keeping work away from W
+    assigned/W     Assigned    what W should own; on a separate lease during a grace period
     owners/P       Owner       who owns P; on the owner's lease. The slot is the fencing token
     planner        Planning    the worker that writes ``assigned/``; on that worker's lease
-    changed        Mark        written by each step after which the planner must look again
+    changed        Mark        written by each step that the planner must react to
 
-    health/intakes/W   Intake    how much W can take; on W's lease
-    health/failures/P  Failure   the workers that have given P up, until P works somewhere
+    health/intakes/W   Intake    how many partitions W can take; on W's lease
+    health/failures/P  Failure   the workers that have given up on P, until P works somewhere
     health/lives/W     Mark      W has joined, and has not stopped cleanly
-    health/deaths      Deaths    the recent deaths; on a separate lease
-    health/trail       Trail     the partitions that were at the dead workers; on that lease
+    health/deaths      Deaths    how many workers have died recently; on a separate lease
+    health/trail       Trail     the partitions that the dead workers had; on that same lease
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""Which named rings there are, and which members and changes belong to each ring.
+"""Reads the definitions of the named rings from the configuration, and works out which members and
+changes belong to each ring.
 
-A named ring is a few configuration keys: ``ring/NAME/prefix`` makes the ring exist, and
-``ring/NAME/replication_factor``, ``spread`` and ``tokens_per_weight`` are the settings. Every ring
-also has the keys NODE_SETTINGS, each from the feature level given there.
+A named ring is defined by a few configuration keys. It exists if the key ``ring/NAME/prefix`` does,
+and consists of the members whose ids begin with that key's value. Its settings are
+``replication_factor``, ``spread`` and ``tokens_per_weight``, also under ``ring/NAME/``. Every ring
+can also have settings for a data store's nodes. NODE_SETTINGS lists those, each with the feature
+level that introduced it.
 """
 
 from __future__ import annotations
