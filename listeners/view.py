@@ -61,7 +61,7 @@ class ListenerView:
         self.applied: Final = applied
         """The slot of this view. With 0 the listener knows nothing yet, and the ring is empty."""
         self.state: Final = state
-        """The metadata after that slot."""
+        """The cluster's keys, members and leases as of that slot."""
         self.confirmed: Final = confirmed
         """False if the listener had not caught up since its start. The view is then from the
         listener's disk or from other listeners, and may be of any age."""

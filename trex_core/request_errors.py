@@ -110,9 +110,11 @@ class Rejected(TrexError):
 
 
 class Failed(Rejected):
-    """The state machine raised an exception of class ``detail``, in the command of ``slot`` or in a
-    query (``slot`` is 0). ``message`` is the exception's text, if the cluster has reported it.
-    ``undone`` is false if the machine keeps what the command changed before raising.
+    """The state machine raised an exception in a command or a query.
+
+    ``detail`` is the name of the exception's class. ``slot`` is the command's slot, or 0 for a
+    query. ``message`` is the exception's text, if the cluster has reported it. ``undone`` is false
+    if the machine keeps what the command changed before raising.
     """
 
     ran = True
@@ -170,7 +172,11 @@ class Unauthorized(TrexError):
 
 
 class Compacted(TrexError):
-    """The command was applied, but its result was already acknowledged and is no longer kept."""
+    """The command was applied, but its result is no longer available.
+
+    Either the result was acknowledged earlier and then discarded, or, in an engine, this voter
+    caught up from a snapshot that does not include it.
+    """
 
     ran = True
 
@@ -193,8 +199,8 @@ class NotGranted(TrexError, TimeoutError):
 
 
 class Behind(TrexError, TimeoutError):
-    """A wait timed out before some members had applied the slot, or had fetched their ranges.
-    ``members`` has their ids."""
+    """A wait timed out before some members had applied the slot that you waited for, or had copied
+    the data that a change of the ring moves to them. ``members`` has their ids."""
 
     retry_safe = True
 
@@ -207,11 +213,13 @@ class OutcomeUnknown(TrexError):
     """A command was sent, but its result is unknown. It may have been applied, or may be later.
 
     If you repeat the command, it could be applied twice. Instead, pass this error to the
-    ``resolve`` method of the client or driver that raised it, which waits for the result.
+    ``resolve`` method of the object that raised it (a :class:`Client`, or a :class:`Driver` if you
+    run your own state machine). That method waits for the result.
 
-    That does not work for a pickled copy of the error, which has no ``token``, or for an error from
-    an engine. Read the state to find out what happened. Nor does it work for an administrative
-    request, such as ``raise_level``: check the voters' status instead.
+    ``resolve`` identifies the command by the error's ``token`` attribute, which is lost if you
+    pickle the error. For a pickled copy, or an error from an engine, read the state to find out
+    what happened. After an administrative request, such as ``raise_level``, check the voters'
+    status instead.
 
     ``summary`` is the message without its advice for programmers.
     """

@@ -42,7 +42,8 @@ class Registration:
     """A member that this client keeps registered. You get one from :meth:`Client.registered`.
 
     - ``lease``, ``slot``: the lease's id and the slot of the latest join.
-    - ``losses``: how many times the member has been lost.
+    - ``losses``: how many times the member has been lost. A loss is any event for which
+      :meth:`Client.registered` calls ``on_lost``.
     - ``error``: why the member is not in the cluster now, or None.
     - ``failure``: the exception that the latest call of ``on_joined`` raised, or None.
     - ``is_removed``: true once the member has been removed. It then does not join again.
@@ -51,7 +52,8 @@ class Registration:
     lease, with the fields that it last had. A member that started in the state ``joining``, and has
     left the cluster, starts as ``joining`` again. If another process has taken the id meanwhile,
     the client waits until the id is free. If its certificate is rejected, it retries every 2
-    seconds. Each loss and each return is logged as a warning by the logger ``trex.client.leases``.
+    seconds. Each loss and each recovery from it is logged as a warning by the logger
+    ``trex.client.leases``.
 
     A loss cancels a running ``on_joined``, unless the callback runs in a thread. If ``on_joined``
     raises while the member is ``joining``, it is called again, and ``trex doctor`` shows the error.

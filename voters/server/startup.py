@@ -319,10 +319,12 @@ async def open_voter(
     - ``directory``, ``journal_directory``: where the voter keeps its data and its journal. They
       default to the directories in the cluster file. If you pass only ``directory``, the journal is
       in ``directory/journal``.
-    - ``service``: a class to replicate in addition to the metadata (see ``trex_paxos.service``).
-    - ``machine``: your own deterministic :class:`Machine`, to replicate instead of the metadata. To
-      start a new cluster with initial data, pass every voter a machine that already holds identical
-      data. Do so at every startup until the voters have logged ``voter.snapshot.written``.
+    - ``service``: a class to replicate in addition to TRex's keys, members, leases and locks (see
+      ``trex_paxos.service``).
+    - ``machine``: your own deterministic :class:`Machine`, to replicate instead of the built-in
+      one. The cluster then has no keys, members, leases or locks. To start a new cluster with
+      initial data, pass every voter a machine that already holds identical data. Do so at every
+      startup until the voters have logged ``voter.snapshot.written``.
     - ``credentials``: the directory that holds this voter's certificate and keys. Defaults to
       TREX_CREDENTIALS, or else to ``credentials/voter-N`` next to the cluster file.
     - ``web``: where to serve metrics and health checks, overriding the cluster file.
@@ -331,7 +333,7 @@ async def open_voter(
       the new results count from now on.
 
     When the block starts, the voter has recovered its data, is listening, and takes part in the
-    cluster. Its archive, a helper process, is still starting.
+    cluster. Its archive, the helper process that serves listeners, is still starting.
 
     When the block exits, a leader first spends up to 2 seconds handing over leadership. A service
     or ``machine`` then gets up to 20 seconds to take a snapshot, so that nothing is left to replay.

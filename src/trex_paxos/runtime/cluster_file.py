@@ -35,9 +35,12 @@ def read_cluster(
     path: tuple[ClusterConfig, Path] | Path | str | None = None,
 ) -> tuple[ClusterConfig, Path]:
     """Read the cluster file at ``path``, or else at ``TREX_CONFIG``, or else ``cluster.toml`` in
-    the current folder. Returns the configuration and the file's folder. Such a pair is also
-    accepted as ``path``, and returned unchanged. The folder of a pipe or of ``-`` is the current
-    one. Raises :class:`ConfigError` if the file is unreadable or invalid."""
+    the current directory.
+
+    Returns the configuration and the file's directory. If you pass such a pair as ``path``, it is
+    returned unchanged. For a pipe or ``-``, the directory is the current one. Raises
+    :class:`ConfigError` if the file is unreadable or invalid.
+    """
     if isinstance(path, tuple):
         return path
     file = Path(path or os.environ.get("TREX_CONFIG") or "cluster.toml")

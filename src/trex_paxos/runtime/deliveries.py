@@ -28,8 +28,9 @@ class SlotChanges(msgspec.Struct, frozen=True):
 
 
 class Reset(msgspec.Struct, frozen=True):
-    """A jump over the slots ``from_slot + 1`` .. ``to_slot``. ``changes`` is the exact difference
-    between the states at ``from_slot`` and ``to_slot``, without the steps between."""
+    """A notice that the slots from ``from_slot + 1`` to ``to_slot`` were skipped. ``changes`` is
+    the exact difference between the states at ``from_slot`` and ``to_slot``, without the steps
+    between."""
 
     from_slot: int
     to_slot: int

@@ -79,11 +79,11 @@ class NotRestorable(AssertionError, BaseTrexError):  # noqa: N818 - a finding, n
 
     The message names the method and the value.
 
-    A test cluster checks the state after each command at first. It stops once the state, or a
-    bucket, reaches about 16 kB (256 kB with SQLite), or after 50 to 100 commands: the smaller the
-    state, the more commands are checked. It then checks once more when it closes, but that check
-    cannot name the method. The check calls your own ``snapshot``, and calls ``restore`` in another
-    process.
+    A test cluster checks the state after each command at first. It stops once the state, or one
+    bucket of a sharded service, reaches about 16 kB (256 kB with SQLite), or after 50 to 100
+    commands: the smaller the state, the more commands are checked. It then checks once more when it
+    closes, but that check cannot name the method. The check calls your own ``snapshot``, and calls
+    ``restore`` in another process.
     """
 
 
@@ -161,7 +161,7 @@ class InProcessCluster:
         return self._config_path
 
     def credentials(self, name: str = ADMIN) -> Path:
-        """The credentials folder of ``name``: "admin", "listener", "voter-1", ..."""
+        """The credentials directory of ``name``, such as "admin", "listener" or "voter-1"."""
         return self.config_path.parent / FOLDER / name
 
     @property
@@ -182,12 +182,15 @@ class InProcessCluster:
         return self._clients[-1]
 
     async def service(self, **options: Any) -> Any:  # noqa: ANN401
-        """A new proxy of the service. ``options`` are those of ``connect_service``."""
+        """Open a proxy that calls the service. ``options`` are passed to ``connect_service``."""
         opener = functools.partial(trex_paxos.connect_service, self.service_class)
         return await self._keep(opener, ADMIN, options)
 
     async def driver(self, **options: Any) -> Driver:  # noqa: ANN401
-        """A new driver, for a machine of your own. ``options`` are those of ``open_driver``."""
+        """Open a :class:`Driver`, the client that sends commands to your own :class:`Machine`.
+
+        ``options`` are passed to ``open_driver``.
+        """
         return await self._keep(open_driver, ADMIN, options)
 
     async def listener(self, **options: Any) -> Listener:  # noqa: ANN401
@@ -208,8 +211,10 @@ class InProcessCluster:
         return listener
 
     async def replica(self, **options: Any) -> ReadReplica[Any]:  # noqa: ANN401
-        """A new read replica that has applied all earlier calls. ``options`` are those of
-        ``open_replica``."""
+        """Open a local copy of the service, and wait until it has applied all earlier calls.
+
+        ``options`` are passed to ``open_replica``.
+        """
         options.setdefault("name", f"replica-{next(self._numbers)}")
         opener = functools.partial(trex_paxos.open_replica, self.service_class)
         replica = await self._keep(opener, "listener", options)
@@ -511,13 +516,14 @@ async def open_cluster(
             assert (await client.get("colour")).value == "blue"
 
     - ``voters``: how many voters to run: 1, 3, 5 or 7.
-    - ``service``: a class to replicate in addition to the metadata.
-    - ``level``: the level at which ``service`` runs. Defaults to the highest level of the class.
-    - ``machine``: a class or function that creates your own :class:`Machine`, to replicate instead
-      of the metadata. It is called each time that a voter starts.
+    - ``service``: a class to replicate in addition to TRex's keys, members, leases and locks.
+    - ``level``: the service level, which decides which ``@command(level=N)`` methods can run.
+      Defaults to the highest level that the class supports.
+    - ``machine``: a class or function that creates your own :class:`Machine`, and is called each
+      time that a voter starts. With ``machine``, the cluster has no keys, members, leases or locks.
     - ``deadline_s``: the timeout of each wait in the cluster's methods.
-    - ``buckets``: if ``service`` is sharded, the cluster serves all buckets by default. Pass False
-      to get a new, empty group.
+    - ``buckets``: a sharded ``service`` divides its data into 256 buckets, which can be spread over
+      several clusters. By default, this cluster serves them all. With False, it starts with none.
     - ``check_state``: whether to check that a snapshot can restore the state of ``service``.
 
     Leaving the block raises :class:`VoterFailedError` if a voter has stopped itself, and

@@ -28,9 +28,10 @@ from trex_paxos.core.metadata.rings.ring import Ring, key_token
 class Pick(msgspec.Struct, frozen=True, gc=False):
     """A member to send a request to, as chosen by ``pick``.
 
-    - ``surely_serves``: false if the member is silent or failing. Such a member is picked only
-      while at least two thirds of its ring are silent or failing. Members that are stopped, drained
-      or set down by hand do not count towards that share.
+    - ``surely_serves``: false if the member is silent (its lease has expired) or failing (its
+      health check fails). Such a member is picked only while at least two thirds of its ring are
+      silent or failing. Members that are stopped, drained or set down by hand do not count towards
+      that share.
     - ``stands_in``: true if this member is a fallback, and another member is the key's first owner.
     """
 

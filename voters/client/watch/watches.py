@@ -100,10 +100,11 @@ class PrefixWatch(AsyncOnly):
     nothing for 35 seconds, or 20 seconds for an etcd port. It sends no bearer token, so it cannot
     use a port that was started with ``--http-token``.
 
-    **Missed changes.** If ``since`` is None or 0, the watch keeps a copy of the rows, and reports a
-    gap as one :class:`Reset` with the exact difference. If it starts from another slot, it has no
-    copy at first, and reports a gap as :class:`Lagged`. Read the prefix again in that case. If
-    ``since`` is beyond the port's newest slot, the watch logs ``client.watch.ahead`` and waits.
+    **Missed changes.** If ``since`` is None or 0, the watch keeps a copy of the watched data, and
+    reports a gap as one :class:`Reset` with the exact difference. If it starts from another slot,
+    it has no copy at first, and reports a gap as :class:`Lagged`. Read the prefix again in that
+    case. If ``since`` is beyond the port's newest slot, the watch logs ``client.watch.ahead`` and
+    waits.
 
     **etcd ports.** An etcd port shows only keys, omits the cluster's own keys (``ring/`` and
     ``trex/``), and identifies leases by their etcd ids. A watch that started at an HTTP port fails
