@@ -1,8 +1,10 @@
 """Creates a new cluster for ``trex init``, with a cluster file that documents every setting.
 
 ``trex_core.cluster`` defines the settings. A test checks that no setting is missing here and that
-the defaults match. A setting that has its default value is written as a comment, because a program
-rejects any setting that its version does not know.
+the defaults match.
+
+A setting that has its default value is commented out in the file. Otherwise, a version of TRex that
+does not know the setting would reject the file.
 """
 
 from __future__ import annotations

@@ -1,28 +1,33 @@
-"""Imports Google's trace of machine events, so that each row is applied exactly once even if the
-import is interrupted.
+"""Imports Google's trace of machine events as changes to members. Each row is applied exactly once,
+even if the import is interrupted.
 
-All lines are read and checked first, then sent. Each row is sent as one command in a single client
-session, and **the row number is the sequence number** (blank lines and a header do not count). So
-the progress *is* the session's next sequence number, which is replicated. The session's id is
-stored at the configuration key ``import/<first 16 hex digits of the sha256 of the uncompressed
-file>``. That key is written by compare-and-set, so that two imports that start at the same time use
-the same session:
+The whole file is validated before anything is sent. Each row then becomes one command, and all of
+them are sent in a single client session, which numbers its commands consecutively. The cluster
+stores the number that the session expects next, so an interrupted import can ask the cluster where
+to continue. Blank lines and a header do not count as rows.
 
-===============  =============================================================================
-value            meaning
-===============  =============================================================================
-``SESSION``      in progress; the session expects the next row
-``SESSION ROWS`` the same, but ROWS rows were imported before this session, which has the rest
-``done ROWS``    all rows are imported, and the session is closed
-===============  =============================================================================
+To find its session again, the import stores the session's id in the configuration key
+``import/HASH``, where HASH is the first 16 hex digits of the sha256 of the uncompressed file. The
+key is written by compare-and-set, so two imports that start at the same time use the same session.
+It has one of these values:
 
-A file that has no such key yet may be a corrected or extended version of an earlier file. The
-import then continues where the earlier import stopped, if the current members are exactly the
-result of applying that many rows of the new file (:func:`_earlier`). This needs no other record,
-and so also works for imports that an older release began.
+===================  =========================================================================
+value                meaning
+===================  =========================================================================
+``SESSION``          in progress; the row number equals the session's sequence number
+``SESSION ROWS``     in progress; ROWS rows were imported earlier, and SESSION sends the rest
+``done ROWS``        all rows are imported, and the session is closed
+===================  =========================================================================
 
-A session can expire, but only when SESSIONS_MAX other sessions were used more recently. Then the
-progress is unknown, and the import refuses to guess. Source of the format: ``ClusterData2011_2``.
+A file that has no such key yet may be a corrected or extended version of an earlier file. Suppose
+that the earlier import stopped after N rows. If the first N rows of the new file would produce
+exactly the current members, the import continues after row N (:func:`_earlier`). This needs no
+other record, so it also works for imports that an older release began.
+
+A session can expire, but only when SESSIONS_MAX other sessions were used more recently. The
+progress is then unknown, and the import refuses to guess.
+
+The file format is that of Google's data set ``ClusterData2011_2``.
 """
 
 from __future__ import annotations

@@ -4,8 +4,9 @@ This module does no I/O. Analysing a whole ring of 100,000 tokens takes about a 
 to one member takes only about a millisecond, because :func:`place` works incrementally when it is
 given the previous layout.
 
-Members that are ``joining`` or ``draining`` own nothing. The data shown as moving is therefore what
-each draining member would own if it were up, and what each joining member will own once it is up.
+The tab also shows which data is moving. A member that is ``draining`` or ``joining`` owns no part
+of the ring, so this cannot be read from the current ring. Instead, the tab shows what each draining
+member would own if it were up, and what each joining member will own once it is up.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
-"""Text handling of the SQL prompt: tokens, completion, formatting of values, and history.
+"""Processes the text at the dashboard's SQL prompt: splits a query into tokens, completes names,
+formats values, and keeps the history of queries.
+
+A query may use two variables. ``$slot`` is the slot that the operator has selected with the SQL
+tab's slider, and ``$now`` is the newest stored slot. Both are replaced by plain numbers, except in
+strings, quoted names and comments.
 
 This module uses neither Textual nor a database: the caller supplies the :class:`Schema` for
-completion. The prompt adds two variables to SQL: ``$slot``, the slot of the slider, and ``$now``,
-the newest stored slot. Both are replaced by plain numbers, except in strings, quoted names and
-comments.
+completion.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """The subcommands of ``trex``, which are loaded on demand so that ``trex`` starts quickly.
 
-Start reading at COMMANDS and GROUPS, which map each command to its module. A module is imported,
-and a command is built, only when the command is looked up. ``trex --help`` imports all of these
-modules, so each module imports anything slow (asyncio, msgspec, the client) only inside functions.
-A module with a dot in its name belongs to an add-on, and is named relative to ``trex_paxos``.
+Start reading at COMMANDS and GROUPS, which map each command to the name of its module. A name that
+contains a dot refers to an add-on's module, and is relative to ``trex_paxos``.
+
+A module is imported, and its command is built, only when the command is looked up. ``trex --help``
+imports all of these modules, so each module imports anything slow (asyncio, msgspec, the client)
+only inside functions.
 """
 
 from __future__ import annotations

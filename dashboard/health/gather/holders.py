@@ -1,8 +1,9 @@
 """Finds members that are still registered although the process that registered them is gone.
 
-A member with a grace period (a *kept* member) outlives its lease. Its ``trex.*`` attributes (its
-*marks*) still record that lease, even after a clean stop, so this module checks whether the lease
-exists.
+A member with a grace period stays registered after its lease is gone. The code calls it a *kept*
+member. Its ``trex.*`` attributes (its *marks*) still name that lease, even after a clean stop. The
+attributes alone therefore do not show whether the process is alive, so this module checks whether
+the lease still exists.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
-"""Reads the members that the certificate may see, for ``trex doctor``, and finds any that are up
-without a live lease.
+"""Reads the members for ``trex doctor``, and finds any that are marked as up although they have no
+live lease.
+
+It sees only the members that the tool's own certificate is allowed to read.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
 """Keeps ``trex status`` and ``trex doctor`` from blaming a voter when the tool itself was paused.
 
-A tool that is suspended, short of CPU time or blocked could time out although the voter is fine. So
-the probes run on an event loop whose clock leaves out such pauses. A tenth of each pause still
-counts, up to a limit (see ``counted_ms``), so a timeout may take ten times as long on a busy
-machine.
+If the tool is suspended, short of CPU time or blocked, a request could time out although the voter
+is fine. So the requests run on an event loop whose clock leaves out such pauses.
+
+To make sure that every timeout still expires, the clock does count a tenth of each pause, up to a
+limit (see ``counted_ms``). On a busy machine, a timeout may therefore take ten times as long.
 """
 
 from __future__ import annotations

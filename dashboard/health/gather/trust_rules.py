@@ -1,5 +1,8 @@
-"""Reads a cluster's trust rules for external CAs, the names that are shut out (rejected), and the
-members that those names have left behind.
+"""Reads a cluster's trust rules for external CAs, and the certificate names that are shut out
+(rejected).
+
+It also finds the members that a shut-out name has *left behind*: those that are still registered
+under the prefixes that the rules assign specifically to that name.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Health rules for two add-ons: services and etcd's API.
 
-They are here because the tools must still work when those add-ons' directories have been deleted.
+The rules are in this package, and not in the add-ons, because the tools must still work if the
+add-ons' directories have been deleted.
 """
 
 from __future__ import annotations

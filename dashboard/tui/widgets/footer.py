@@ -1,4 +1,4 @@
-"""The footer, which lists the keys."""
+"""The dashboard's footer, which lists as many keyboard shortcuts as fit on the screen."""
 
 from __future__ import annotations
 

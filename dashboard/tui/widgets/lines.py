@@ -1,8 +1,9 @@
-"""Cheap line-based drawing: styled text turned into Textual strips.
+"""Draws styled text in a Textual widget cheaply, by redrawing only the lines that have changed.
 
-A picture is a tuple of lines, and a line is a tuple of pieces. A piece is a text and the name of a
-style ("" is plain; "lead cursor" combines two). Plain functions build pictures, so pictures can be
-tested without a screen. Only the lines that changed are redrawn.
+A widget's content is called a *picture*, which is a tuple of lines. Each line is a tuple of
+*pieces*, and each piece is a string together with the name of its style. The name "" means plain
+text, and names can be combined, as in "lead cursor". Pictures are built by ordinary functions, so
+they can be tested without a screen.
 """
 
 from __future__ import annotations

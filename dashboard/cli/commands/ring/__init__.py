@@ -1,9 +1,14 @@
 """The ``trex ring`` commands, which show and change consistent hash rings.
 
 Start reading at ``rings``, which shows, creates and deletes rings. ``owner`` shows the owners of a
-key. A *plan* changes a ring in steps, so that data can be copied before its owners change:
-``steps`` has a command for each step, ``run`` waits for a plan to finish, and ``progress`` has
-their shared helpers. The commands for holding out a storage node are in ``node.cli.holds``.
+key.
+
+A *plan* changes a ring in steps, so that data can be copied before its owners change. ``steps`` has
+a command for each step, ``run`` waits for a plan to finish, and ``progress`` has their shared
+helpers.
+
+``hold-out`` and ``let-in``, which keep a storage node down and allow it back, are in
+``node.cli.holds``.
 """
 
 from __future__ import annotations
