@@ -1,8 +1,10 @@
-"""The state machine for a listener that follows only the metadata, whatever else the cluster runs.
+"""The state machine of a listener that keeps only the *metadata*, which is TRex's built-in state:
+keys, members, leases and locks.
 
-Calls to a service never change the metadata, so such a listener skips them. As a result, it does
-not have the service's state, and its client sessions record empty results for those calls. Neither
-affects which later commands are applied, but a snapshot must never be made from such a state.
+A cluster may also run a service, which is a user's replicated class. Calls to a service never
+change the metadata, so this machine skips them. As a result, it does not have the service's state,
+and its client sessions record empty results for those calls. Neither affects which later commands
+are applied, but a snapshot must never be made from such an incomplete state.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""The options and the observer that a program can pass to ``open_listener``."""
+"""The settings that a program can pass to ``open_listener``, and the interface of an *observer*,
+whose methods the listener calls as it receives and applies data.
+"""
 
 from __future__ import annotations
 

@@ -1,28 +1,32 @@
-"""The read barrier, which makes a listener's reads linearizable.
+"""Makes a listener's reads linearizable, even though its copy of the state may be behind.
 
-The barrier is a Paxos Quorum Read. The listener asks the voters for the highest slot that each has
-accepted. Once the listener has applied the highest answer of any promise quorum, local reads are
-linearizable. No leader is asked, and nothing is proposed. If that slot is not committed yet, the
-leader commits the slot, or the next leader does, possibly with a no-op.
+Before such a read, the listener asks the voters for the highest slot that each has accepted. It
+takes the answers of a majority, and waits until it has applied the highest slot among them. This
+wait is the *read barrier*, and the technique is known as a Paxos Quorum Read. The leader plays no
+special part in it, and nothing is proposed. If the slot is not committed yet, the current or the
+next leader commits it, possibly with a no-op.
 
-The first quorum to answer may include a former leader with a slot that no other voter has. An idle
-cluster never commits that slot. So later answers count too, and the quorum with the lowest answers
-decides. Any answer counts if its request was sent after the read began.
+The first majority to answer may include a former leader, which reports a slot that no other voter
+has. An idle cluster would never commit that slot. So later answers count too, and the listener uses
+the majority with the lowest answers. Any answer counts if its request was sent after the read
+began.
 
-A question (one round of requests) goes first only to the quorum that decided the previous question.
-The other voters are asked when a voter of that quorum fails, or after HEDGE_S. Time decides only
-who is asked, never what counts.
+The code calls one round of requests a *question*. A question normally goes only to the majority
+whose answers were used for the previous one. The other voters are asked if one of those fails, or
+after HEDGE_S seconds. Timing affects only who is asked, never which answers count.
 
-Why the barrier is safe: a write that was acknowledged before the question is in the journals of an
-accept quorum of the era of the write's slot, because a voter writes before voting. Each promise
-quorum of that era intersects that quorum, so the highest answer is at or above that slot. The
-listener must also ask the right era, which is the era in force at this listener:
+Why this is safe: a voter writes a value to its journal before voting for it. So a write that was
+acknowledged before the question is in the journals of a majority of the voters of its slot's era.
+Any two majorities of one era have a voter in common, so the highest answer from that era is at or
+above the write's slot. The listener asks the voters of the era that it has reached itself, its
+*current* era. Writes from other eras are covered too:
 
-- Slots of an earlier era are below this era's first slot, and are already applied here.
-- Slots of a later era are proposed only when all slots of this era are committed. Then the answer
-  is at least this era's last slot, and once that slot is applied, another era is in force here. So
-  an answer counts only if the era is still in force then. Otherwise the next era's voters are
-  asked.
+- Slots of an earlier era come before the current era's first slot, so the listener has already
+  applied them.
+- Slots of a later era are proposed only after all slots of the current era are committed. The
+  highest answer is then at least the current era's last slot, and applying that slot moves the
+  listener into another era. So an answer counts only if the listener is still in the same era after
+  applying the slot. Otherwise, it asks the next era's voters.
 
 Source: Charapko, Ailijiang, Demirbas, "Linearizable Quorum Reads in Paxos", HotStorage 2019.
 """

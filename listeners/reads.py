@@ -1,6 +1,8 @@
-"""The reads from memory, which the asynchronous and the blocking listener share.
+"""The methods that read a listener's state from memory. The asynchronous and the blocking listener
+share them.
 
-Each read takes one view of the replica, and computes the answer in the caller's thread.
+Each method takes a consistent view of the state as of one slot, and computes its result from that
+view in the caller's thread.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Starting the etcd endpoint as a child process of a listener, and receiving the endpoint's
-reports.
+"""Starts the child process that serves etcd's API for a listener, and receives its status reports.
 
-The child follows the cluster itself, and only writes reports to the listener. So no etcd client can
-delay the listener.
+The child follows the cluster by itself, and sends the listener nothing but these reports. So no
+etcd client can delay the listener.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Starting the HTTP service as a child process of a listener.
+"""Starts the child process that serves a listener's HTTP API.
 
-The child follows the cluster itself, and passes only SQL to the listener. So no web client can
-delay the listener.
+The child follows the cluster by itself, and the only requests that it forwards to the listener are
+SQL queries. So no web client can delay the listener.
 """
 
 from __future__ import annotations

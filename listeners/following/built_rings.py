@@ -1,8 +1,11 @@
-"""Caches the hash rings and plans computed from a replica's state, for readers in any thread.
+"""Caches the hash rings that are computed from a listener's state, for readers in any thread. It
+also caches *plans*, which are changes to a ring that are carried out in steps.
 
-Building a ring from scratch is expensive. So a reader takes the newest cached result, derives a
-result for its own state from it, and stores that with a single assignment. Each result records the
-version of its ring (``ring_versions``), so a race cannot produce a wrong ring.
+Building a ring from scratch is expensive. So a reader takes the newest cached ring, updates it to
+match the state that the reader is looking at, and stores the result with a single assignment.
+Threads may be looking at different states, and may overwrite each other's results. That cannot
+produce a wrong ring, because each result records which version of the ring it is for
+(``ring_versions``).
 
 The locks only avoid duplicate work: while one thread is building, the others wait for its result.
 Reading a result that already matches the reader's state takes no lock.

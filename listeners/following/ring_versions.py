@@ -1,7 +1,8 @@
 """Finds which members of a ring changed between two of a listener's states.
 
-Comparing all members would be slow. So each ring has a *version*, which remembers the members that
-changed most recently.
+Comparing all members would be slow. So each ring has a *version* object, which is replaced whenever
+the ring changes, and lists the members that changed most recently. If two versions are close
+enough, that list shows which members may differ between them.
 """
 
 from __future__ import annotations

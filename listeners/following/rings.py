@@ -1,8 +1,11 @@
-"""The rings that nodes and gateways use, kept up to date without blocking the event loop.
+"""Keeps hash rings up to date for the data store add-on, without blocking the event loop.
 
-A large ring takes seconds to build. Meanwhile the replica applies no further slot, and publishes
-and reports none. So the replica's nodes answer from the previous view, like the nodes of any
-listener that is behind, and their leases are still renewed.
+The rings are used by the storage nodes that run on this listener, and by *gateways*, which are
+programs that use the data store without being a node.
+
+A large ring takes seconds to build, so the work is done in small steps. Until it is finished, the
+listener does not apply, publish or report any further slot. Its nodes keep answering from the
+previous state, as they would on any listener that is behind, and their leases are still renewed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
 """Rewrites the OpenAPI document so that client code generators can process it.
 
-The rewrite does not change which values a schema allows. The listener converts the whole document,
-because a service's schemas may come from older voters, and their titles must not clash with those
-of the listener's own schemas.
+The rewrite does not change which values a schema allows.
+
+The document may include the schemas of a service (a user's replicated class), which come from the
+voters. The listener rewrites these too, in one pass over the whole document. This is because the
+voters may run an older version, and because the titles of their schemas must not clash with the
+titles of the listener's own.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""SQL over HTTP: queries are forwarded to the listener's SQL socket, a few at a time.
+"""Serves SQL over HTTP, by forwarding queries to the listener's SQL socket, a few at a time.
 
-Like the port's limit on requests, each limit here is shared out: one certificate or remote address
-may use only a part of it. Local callers, whose name is "", cannot be told apart, so they may use
-all of it.
+There are limits on running queries, on waiting queries, and on the total size of the responses that
+are being sent. One client, identified by its certificate or remote address, may use only a part of
+each limit. Local clients cannot be told apart (they all have the name ""), so they may use the
+whole limit.
 """
 
 from __future__ import annotations

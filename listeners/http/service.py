@@ -1,8 +1,8 @@
-"""The process that serves HTTP beside a listener. ``trex-listener run --http`` starts the process.
+"""The child process that serves a listener's HTTP API. ``trex-listener run --http`` starts it.
 
-The process follows the cluster in memory, but sends no reports and serves no other listeners, and
-so does not count as a listener. The process also serves the metrics and health that the parent
-listener reports, and ends with that listener.
+The child keeps its own copy of the state in memory. It does not count as a listener, because it
+sends no reports to the cluster and serves no other listeners. It also serves the metrics and health
+data that it receives from its parent, and it exits when the parent does.
 """
 
 from __future__ import annotations

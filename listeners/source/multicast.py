@@ -1,9 +1,14 @@
-"""A listener's multicast sockets: joining the stream's group, staying joined, reading and sending.
+"""Manages a listener's multicast sockets: joins the stream's group, stays in it, and receives and
+sends datagrams.
 
-The sockets are registered with ``add_reader`` on the running asyncio loop, and drained in a loop,
-because that uses less CPU time. When 600-byte datagrams arrive one at a time at 5,000 per second,
-each costs 37 µs with asyncio and 30 µs with uvloop. With ``anyio.wait_readable``, each costs 67 µs
-and 53 µs. When there is a backlog, both methods cost 1.5 µs.
+To save CPU time, the sockets are registered directly with asyncio's ``add_reader``, and the waiting
+datagrams are read in a loop. The alternative, ``anyio.wait_readable``, costs more. These are the
+costs per datagram when 600-byte datagrams arrive one at a time, at 5,000 per second:
+
+- ``add_reader``: 37 µs with asyncio's own loop, and 30 µs with uvloop.
+- ``anyio.wait_readable``: 67 µs and 53 µs.
+
+When there is a backlog, both methods cost 1.5 µs.
 """
 
 from __future__ import annotations

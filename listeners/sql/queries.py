@@ -1,28 +1,32 @@
-"""Running users' SELECT queries so that they cannot harm the listener or its store.
+"""Runs users' SELECT queries in such a way that they cannot harm the listener or its DuckDB file
+(the *store*).
 
 All SQL from users runs through this module. Each of these threats has a defence and a test:
 
-==========================  ======================================================================
-a function with an effect,  the parsed query may only use the clauses, functions and tables that
-a file named as a table     are listed: see ``allowed``
-a disguised write           the same list, and ``BEGIN TRANSACTION READ ONLY``
-SQL in a user's text        DuckDB binds parameters, which are plain values: see ``params``
-text that is slow to parse  length and open brackets are limited before the engine sees the text
-any other statement         only a single statement of type SELECT is passed to the engine
-files, network, extensions  ``enable_external_access=false``, no autoload; set by the store
-changed settings            ``lock_configuration=true``; set by the store
-state between requests      each query has its own connection, which is closed afterwards
-a query that never ends     interrupted at the deadline; edit distances get only short texts
-an ignored interrupt        the query is stuck: it gives up its place and gets the lowest priority.
-                            Retries are refused, and so are further queries of the same caller
-a query that wants memory   the store's ``memory_limit``, no spilling to disk.  DuckDB counts sorts,
-                            joins and aggregates, but not a single huge string or list
-                            (``repeat('x', 4000000000)``): :func:`contain_memory` stops those
-a query that holds space    interrupted before the file outgrows its bound: see ``store.space``
-a huge result               rows and bytes are counted while they are fetched, not afterwards
-a deeply nested value       the socket refuses more than NESTING_MAX levels
-another local user          directory 0700, socket 0600, and the peer's uid is checked
-==========================  ======================================================================
+- Calling a function with side effects, or naming a file as a table: the parsed query may use only
+  the clauses, functions and tables on an allowlist (see ``allowed``).
+- A write disguised as a query: the same allowlist, and ``BEGIN TRANSACTION READ ONLY``.
+- SQL injection: DuckDB binds parameters as plain values (see ``params``).
+- Text that is slow to parse: its length and its open brackets are limited before DuckDB sees it.
+- Other statements: only a single statement of type SELECT is passed to DuckDB.
+- Access to files, the network or extensions: the store sets ``enable_external_access=false``, and
+  turns off the automatic loading of extensions.
+- Changing settings: the store sets ``lock_configuration=true``.
+- Keeping state between requests: each query has its own connection, which is closed afterwards.
+- A query that never finishes: it is interrupted at its deadline. Functions that compute an edit
+  distance accept only short strings.
+- A query that ignores the interrupt: it counts as *stuck*, gets the lowest priority, and stops
+  counting against the limit on concurrent queries (up to STUCK_MAX of them). Retries are rejected,
+  and the same caller's other queries are restricted.
+- Using too much memory: the store sets ``memory_limit``, and nothing spills to disk. DuckDB counts
+  sorts, joins and aggregates against that limit, but not a single huge string or list, such as
+  ``repeat('x', 4000000000)``. :func:`contain_memory` stops those.
+- A query that keeps disk space from being reused: it is interrupted before the file outgrows its
+  limit (see ``store.space``).
+- A huge result: rows and bytes are counted while they are fetched, not afterwards.
+- A deeply nested value: the SQL socket rejects more than NESTING_MAX levels.
+- Access by another local user: the directory has mode 0700, the socket has mode 0600, and the
+  peer's uid is checked.
 
 ``duckdb`` is imported only when a query runs, so clients of ``unix_socket`` do not load DuckDB.
 """

@@ -1,15 +1,19 @@
-"""Backfill: adding the slots that a listener skipped to ``commits`` and ``history``.
+"""Adds the slots that a listener has skipped to its SQL tables ``commits`` and ``history``. This is
+called *backfill*.
 
-A listener that is new or far behind starts from the newest snapshot, so as to be ready within
-seconds. The skipped slots are added in the background: they are fetched in order from the voters'
-archives, applied to a separate replica, and passed to the writer, which stores newer slots first.
-The backfill's thread pauses in order to use only a share of one core, and a larger share while a
-query waits for the missing slots. The archives also serve the backfill with the lowest priority.
+A listener that is new or far behind starts from the newest snapshot, so that it is ready within
+seconds. That leaves the earlier slots out of its history. The backfill fetches them in order from
+the voters' archives, applies them to a separate copy of the state, and passes them to the store's
+writer.
 
-The state that the backfill has reached is saved periodically in HISTORY_FILE. A restart continues
-from there, or from the beginning of the log if the file is lost. If the log no longer reaches back
-far enough, history goes on at the voters' oldest snapshot: the slots before that snapshot cannot be
-replayed without the state that they changed.
+All of this happens in the background. The writer gives priority to newer slots, and the archives
+serve the backfill with the lowest priority. The backfill's thread pauses so that it uses only part
+of one core, or a larger part while a query is waiting for the missing slots.
+
+The backfill periodically saves its copy of the state in HISTORY_FILE. After a restart it continues
+from there, or from the beginning of the log if that file is lost. If the voters' log no longer goes
+back far enough, the history resumes at their oldest snapshot. The slots before that snapshot cannot
+be replayed, because the state that they changed is not available.
 """
 
 from __future__ import annotations

@@ -1,22 +1,28 @@
-"""The transactions of a listener's store: each slot is stored completely or not at all.
+"""Writes slots to a listener's DuckDB file (its *store*), so that each slot is stored completely or
+not at all.
 
 ``schema`` defines the tables, ``file`` opens the DuckDB file, and ``load`` reads the state back.
 The store guarantees:
 
-1. One transaction per batch holds the rows, the whole replicated state (with sessions), and the
-   stored slot with its chain. After kill -9 at any moment, the file is at the last transaction.
-2. Within a batch the last write to a key wins in ``members``, ``config``, ``leases`` and ``ring``;
-   ``commits`` and ``history`` keep every write. Slots are contiguous: a gap is a bug, and raises.
-3. A restart needs no other node: :meth:`Store.load` returns the state at the stored slot.
-4. A jump by snapshot (:meth:`Store.reset`) is one transaction too. ``commits`` and ``history`` then
-   lack the skipped slots. ``backfill`` adds them in order (:meth:`Store.fill`), and later slots are
-   not added before that. So the two tables have no hole from ``listener.history_from_slot`` on.
-   Without a backfill, or if the log no longer reaches back, they keep their rows and go on after a
-   recorded gap (``history``). ``voters`` may lack the voters of the gap.
-5. A disk that is full, read-only or unavailable stops nothing: the listener continues in memory,
-   what was stored can be read, and ``writer`` resumes when the disk accepts data.
-6. A running listener's store is only a copy. ``file`` sets a damaged store aside.
-7. Rows of history are deleted only by their limit, or to make room for new rows (``space``).
+1. Slots are written in batches. A single transaction stores a batch's rows, the whole replicated
+   state (including sessions), and the number and chain of its last slot. After kill -9 at any
+   moment, the file is as the last committed transaction left it.
+2. If a batch writes a key several times, ``members``, ``config``, ``leases`` and ``ring`` keep the
+   last write, while ``commits`` and ``history`` keep every write. Slots must be consecutive: a gap
+   is a bug, and raises an exception.
+3. A restart needs no other node: :meth:`Store.load` returns the state as of the last stored slot.
+4. Skipping ahead to a snapshot (:meth:`Store.reset`) is also one transaction. The skipped slots are
+   then missing from ``commits`` and ``history``. ``backfill`` adds them in order
+   (:meth:`Store.fill`), and later slots are added to these tables only after that. So the two
+   tables are complete from ``listener.history_from_slot`` onwards. If there is no backfill, or the
+   voters' log no longer goes back far enough, the tables keep their rows and continue after a gap,
+   which is recorded (see the module ``history``). The table ``voters`` may be missing the voters
+   from that gap.
+5. A disk that is full, read-only or unavailable does not stop the listener. It continues in memory,
+   the stored data can still be read, and ``writer`` resumes when the disk accepts data again.
+6. A running listener's store is only a copy, so ``file`` moves a corrupt store aside.
+7. Rows of history are deleted only to enforce the history limit, or to make room for new rows
+   (``space``).
 """
 
 from __future__ import annotations

@@ -1,25 +1,38 @@
-"""The schema of a listener's store: tables, views and macros, and the statements that fill them.
+"""Defines the tables, views and macros in a listener's DuckDB file, and the SQL that fills them.
 
-This module builds SQL and rows; ``database`` runs them.
+This module only builds the statements and rows, and ``database`` runs them. docs/sql.md describes
+each public table and column, using the descriptions in tests/sql_tables.py.
 
-docs/sql.md describes each table and column, from the meanings in tests/sql_tables.py. The tables
-``internal.*`` hold the rest of the state, and may change. LEVEL_STEPS says which feature level adds
-what. Time travel walks back from the present through ``history``. Views and macros use CASE, not
-``if()``: DuckDB 2 stores that as a function, which DuckDB 1.5 lacks when it opens a saved copy.
-Many public tables are views, and so have no ``rowid``. With a custom state machine, commands have
-the ``kind`` ``malformed``, and the columns ``writer`` and ``caller`` do not exist.
-Only ``commits``, ``ballots``, ``voters`` and ``listener`` then have rows.
+How the schema is organized:
 
-``writer`` is NULL for the leader's own changes, such as expiring a lease, and for writes that were
-applied after the client's session had ended. A slot's time comes from the leader's clock, so around
-a change of leader ``slot_at`` can be off by the difference between the two leaders' clocks.
+- The tables ``internal.*`` hold the parts of the state that the public tables do not, and their
+  layout may change.
+- Many public tables are really views, so they have no ``rowid``.
+- LEVEL_STEPS lists what each feature level adds to the schema.
+- A query about a past slot starts from the present rows, and undoes the later changes that the
+  table ``history`` records.
+- Views and macros use CASE instead of ``if()``. DuckDB 2 stores ``if()`` as a call to a function
+  that DuckDB 1.5 does not have, which matters when 1.5 opens a saved copy of the file.
 
-Every statement costs 1 to 3 ms of planning, and every bound Python object 0.4 µs with the GIL held.
-So rows are inserted as JSON lines: ``msgspec`` builds one text for a table, and DuckDB splits the
-text with ``unnest`` without the GIL. For 32,000 ranges this takes 45 ms; bound lists take 200 ms,
-the appender 155 ms, and single rows minutes. There are no indexes: a delete by keys is one scan and
-a hash join, the state guarantees uniqueness, and a primary key costs every batch more than it
-saves.
+Some values that may be surprising:
+
+- The column ``writer`` is NULL for the leader's own changes, such as expiring a lease, and for
+  writes that were applied after the client's session had ended.
+- A slot's time comes from the leader's clock. Around a change of leader, the macro ``slot_at``,
+  which finds the slot for a time, can be off by the difference between the two leaders' clocks.
+- If the cluster runs a custom state machine, only the tables ``commits``, ``ballots``, ``voters``
+  and ``listener`` have rows. The ``kind`` of its commands is shown as ``malformed``, and the
+  columns ``writer`` and ``caller`` do not exist.
+
+Rows are inserted as JSON lines, for speed. DuckDB spends 1 to 3 ms planning each statement, and
+holds the GIL for 0.4 µs for each Python object that it binds. So ``msgspec`` encodes a table's rows
+as one string, which DuckDB splits with ``unnest`` without holding the GIL. Inserting 32,000 ranges
+of a ring takes 45 ms this way. It takes 200 ms with bound lists, 155 ms with DuckDB's appender, and
+minutes one row at a time.
+
+The tables have no indexes. Deleting rows by key takes just one scan and a hash join, and the
+replicated state already guarantees that keys are unique. A primary key would cost each batch of
+writes more than it saves.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""The storage of a listener: the store, and the writer, queries and backfill that use the store.
+"""Ties together a listener's DuckDB file and the three components that use it: the writer, users'
+queries, and the *backfill*, which adds the history of skipped slots.
 
-Importing this module imports DuckDB. A listener without a directory never imports this module.
+Importing this module imports DuckDB, so a listener that has no directory for such a file never
+imports it.
 """
 
 from __future__ import annotations

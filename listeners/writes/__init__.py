@@ -1,5 +1,6 @@
-"""Forwards writes to the voters on behalf of the clients of a listener's child processes.
+"""Lets programs write to the cluster through a listener's HTTP API, by forwarding their writes to
+the voters.
 
-This package implements writes over HTTP. The etcd endpoint shares its client and its permission
-checks. Start reading at ``routes.py``.
+This code runs in a child process of the listener. The etcd endpoint forwards writes too, and reuses
+this package's connection to the voters and its permission checks. Start reading at ``routes.py``.
 """

@@ -1,5 +1,7 @@
-"""The route by which clients of HTTP call a service. The add-on ``service`` answers the requests,
-and is loaded at the first request."""
+"""The HTTP route for calling a method of a service, which is a user's replicated class.
+
+The requests are handled by the add-on ``service``, which is loaded when the first one arrives.
+"""
 
 from __future__ import annotations
 

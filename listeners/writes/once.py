@@ -1,9 +1,11 @@
 """Applies an HTTP write only once, however often it is sent with the same ``Idempotency-Key``.
 
-The command runs in a separate task, so it continues if the request's connection closes. If the
-outcome is unknown, the driver keeps trying with the same session and sequence number, and a
-repeated request waits for the result. A request that definitely was not applied is forgotten
-immediately. Any other request is remembered for a limited time (see ``receipts``).
+The write's command runs in a separate task, so it continues even if the HTTP connection closes. If
+its outcome is unknown, the listener keeps resending it with the same session and sequence number,
+which lets the cluster apply it only once. Meanwhile, a repeated HTTP request waits for the result.
+
+A request that definitely was not applied is forgotten immediately. Any other request is remembered
+for a limited time (see ``receipts``).
 """
 
 from __future__ import annotations
