@@ -1,17 +1,24 @@
-"""The archive process of a voter. It serves catch-up, so that followers never slow the voting loop.
+"""The archive: a separate process beside each voter, from which other nodes download the slots that
+they have missed. This keeps such downloads from slowing the voter's main loop.
 
-It only *reads* the voter's journal and snapshot files, and serves the committed slots in them
-over TCP (channel CATCHUP). On each request it checks what the voter has written since the last one.
-Every request gets an answer: entries, a snapshot offer, a snapshot chunk, or "ask another". A node
-that sends Follow receives the stream from then on (``stream_relay``).
+The archive only *reads* the voter's journal and snapshot files, and serves the committed slots in
+them over TCP (on the protocol's CATCHUP channel). For each request, it checks what the voter has
+written since the previous one. Every request gets a response: log entries, an offer of a snapshot,
+a chunk of a snapshot, or "ask another node". A node can also send a ``Follow`` message, and then
+receives the stream from the archive (``stream_relay``).
 
-``storage.reader`` finds slots in the journal. Each connection keeps its cursor, so that the next
-chunk continues where the last one ended.
+``storage.reader`` finds slots in the journal. Each connection keeps a *cursor*, its position in the
+journal, so that the next chunk continues where the previous one ended.
 
-Limits: CONNECTIONS_MAX connections besides followers and read barriers, one request and one answer
-in memory for each, CURSORS_MAX cursors, IDLE_S until the next request, WRITE_S without progress
-of an answer. A connection that sends invalid data is closed and counted. ``rate_limit`` limits the
-rate of answers to listeners.
+The archive has these limits:
+
+- There are at most CONNECTIONS_MAX connections, not counting those that receive the stream or that
+  listeners use for linearizable reads. Each has at most one request and one response in memory.
+- At most CURSORS_MAX cursors are kept.
+- A connection may be idle for IDLE_S seconds between requests, and sending a response may stall for
+  WRITE_S seconds.
+- A connection that sends invalid data is closed and counted.
+- ``rate_limit`` limits the rate of responses to listeners.
 
 Run as ``python -m trex_paxos.voters.archive --config cluster.toml --id N``. It prints ``ready``,
 and exits when its standard input closes, so it exits with the voter that started it.

@@ -1,11 +1,14 @@
-"""The rate limit for an archive's large answers to listeners.
+"""Limits the rate at which an archive sends large responses to listeners.
 
 An archive is a separate process, but it shares the network card, memory and caches with its voter.
-Without a limit, a few listeners that request data nonstop saturate them and slow down commits.
-Small answers never wait. A large answer that reaches the newest slot waits only for other such
-answers, so starting listeners do not delay listeners that are nearly up to date.
+Without a limit, a few listeners that request data nonstop would saturate these and slow down
+commits.
 
-Pure: callers pass the time, in seconds.
+Small responses are never delayed. A large response that includes the newest slot has priority, and
+waits only for others that do too. So listeners that are starting up do not delay those that are
+nearly up to date.
+
+This module does no I/O: callers pass in the time, in seconds.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""The client of the metadata service: keys, members, leases, locks and plans.
+"""The client through which programs read and write a cluster's keys, members, leases and locks, and
+change its rings.
 
-Start with ``api``, which has :class:`Client`. The client's plain requests are in ``base``, and the
-other modules build on these requests. ``blocking`` has the same client for threaded programs.
+Start with ``api``, which has :class:`Client`. The basic requests are in ``base``, and the other
+modules build on them. ``blocking`` has the same client for programs that use threads.
 """
 
 from typing import TYPE_CHECKING

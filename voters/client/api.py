@@ -1,4 +1,4 @@
-"""The client of the metadata service.
+"""Defines :class:`Client`, which reads and writes a cluster's keys, members, leases and locks.
 
 Use ``async with connect(cluster) as client`` in an asyncio program, and
 ``with connect_blocking(cluster) as client`` in a threaded one. Every result carries its slot. Every

@@ -1,8 +1,8 @@
-"""The requests of the metadata service: keys, members, leases and transactions.
+"""The client's basic requests, which read and write keys, members and leases, and run transactions.
 
-Locks, recipes, rings, plans and partitions are built on :class:`BaseClient`, and ``api.Client``
-combines them all. Keeping the base class separate avoids circular imports between those modules and
-``api``.
+The client's other features, such as locks, counters and changes to rings, are built on
+:class:`BaseClient`, and ``api.Client`` combines them all. Keeping the base class separate avoids
+circular imports between those modules and ``api``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Writes a key that tells operators why a member is failing to fetch its ranges of the ring."""
+"""Tells operators why a member cannot fetch the data for its ranges of the ring, by writing the
+error to a key.
+"""
 
 from __future__ import annotations
 

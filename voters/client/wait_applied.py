@@ -1,7 +1,8 @@
-"""Waiting until members have applied a slot.
+"""Lets a client wait until members have seen a write, that is, until they have applied its slot.
 
-A member's progress is that of the listener with the same name, which periodically reports it to the
-voters. If several listeners have that name, ``roster.AppliedSlots`` decides whose reports count.
+A member counts as having applied a slot when the listener with the same name has. Listeners
+periodically report their progress to the voters, so the client asks a voter. If several listeners
+have that name, ``roster.AppliedSlots`` decides whose reports count.
 """
 
 from __future__ import annotations

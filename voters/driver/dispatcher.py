@@ -1,21 +1,23 @@
-"""Finding the leader, and keeping a connection open for a driver's commands and requests.
+"""Finds the leader for a client, and keeps a connection to it open for commands and requests.
 
-After connecting, the driver asks the voter for its status. A voter that is not the leader says
-which voter is, and the driver connects there. When a connection is refused or lost, the driver
-tries the next voter. For ``silence_s``, it ignores hints that point to a voter that it has just
-lost. Connections to voters that are not the leader stay open until the search ends, so a search of
-any length costs each voter one handshake. If the driver loses the leader but a follower still hears
-from it, the driver also tries to reach the leader through that follower (``relayed``). ``fleet``
-has the rules that let thousands of clients search without new handshakes.
+After connecting to a voter, the client asks for its status. A voter that is not the leader says
+which voter is, and the client connects there. If a connection is refused or lost, the client tries
+the next voter. For ``silence_s`` seconds after losing a voter, it ignores claims that this voter
+leads.
 
-Once the program has read the state of the connection, the driver stays with the leader even while
-there is nothing to send, and checks every ``look_s`` that this voter still leads. Otherwise an idle
-client costs the voters nothing.
+Connections to the other voters stay open until the search ends, so a search of any length costs
+each voter one TLS handshake. If the client loses the leader but a follower still hears from it, the
+client also tries to reach the leader through that follower (``relayed``). ``fleet`` has the rules
+that let thousands of clients search without new handshakes.
 
-The driver also asks for a status periodically, and after a connection has ended. So the driver
-keeps track of the voters even if all of them are replaced one after the other.
+An idle client normally costs the voters nothing. But once the program has read the client's
+connection state, the client stays connected to the leader even with nothing to send, and checks
+every ``look_s`` seconds that this voter still leads.
 
-Terms:
+The client also asks for a status periodically, and after a connection has closed. Each status lists
+the voters, so the client keeps track of them even if all are replaced one after another.
+
+The code uses these terms:
 
 - A *place* is one address of a voter. A voter may have several.
 - A *knock* is a plain TCP connection, without TLS. Even a busy voter's kernel accepts it, so a

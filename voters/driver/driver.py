@@ -1,16 +1,17 @@
-"""The driver: a client of any state machine, with exactly-once commands and deadlines.
+"""Defines the *driver*, a low-level client that sends commands to any state machine. A command is
+applied only once even if it is retried, and every call has a timeout (its *deadline*).
 
-The driver does not interpret commands; ``client.api`` uses the driver for the metadata service. The
-driver's parts are:
+The driver does not interpret commands. ``client.api`` builds on it to offer keys, members, leases
+and locks. The driver's parts are:
 
-- ``pipeline`` decides which command is sent or sent again, and in which order.
-- ``dispatcher`` finds the leader, and ``leader_connection`` exchanges messages with the leader.
-- ``dialer`` connects to voters, and ``spares`` keeps the connections to those that do not lead.
-- ``fleet`` has the rules for a leader with thousands of clients.
+- ``pipeline`` decides which commands to send or resend, and in which order.
+- ``dispatcher`` finds the leader, and ``leader_connection`` exchanges messages with it.
+- ``dialer`` connects to voters, and ``spares`` keeps standby connections to the followers.
+- ``fleet`` has the rules that keep thousands of clients from overwhelming a leader.
 - ``local_reads`` reads from any voter, and ``admin`` makes the administrative requests.
-- ``topology`` tracks the voters, and ``contact`` whether they answer.
+- ``topology`` tracks who the voters are, and ``contact`` tracks whether they respond.
 
-No task outlives the block of ``open_driver``, and no call outlives its deadline.
+No task outlives the ``async with open_driver(...)`` block, and no call outlives its deadline.
 """
 
 from __future__ import annotations

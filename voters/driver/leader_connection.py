@@ -1,17 +1,19 @@
-"""Exchanges a driver's commands and requests with the leader, over one connection.
+"""Exchanges a client's commands and requests with the leader, over one connection.
 
 The connection ends when the voter stops leading, when the link is cut, or when a response is due
-and the voter has sent nothing for ``silence_s``. Halfway through that time, the driver requests a
-status, to distinguish a slow leader from a dead one. On a slow link that request queues behind
-large commands, so the driver stays connected for as long as they make progress. In a *fleet*, which
-is 256 or more clients of one voter, it waits longer (FL3 and FL4 in ``fleet``).
+and the voter has sent nothing for ``silence_s`` seconds. Halfway through that time, the client
+requests a status, to distinguish a slow leader from a dead one. On a slow link, that request is
+queued behind large commands, so the client stays connected for as long as those are making
+progress. The client also waits longer if the voter has 256 or more clients (rules FL3 and FL4 in
+``fleet``).
 
 Each use of a connection gets a new :class:`LeaderConnection`, so only the unanswered commands and
 requests carry over to the next leader.
 
-The link's ``outflow`` measures what TCP has delivered. ``waiting_bytes`` is the number of bytes
-that were unacknowledged at the last ``look()``, and the next ``look()`` returns how many of them
-have arrived. Each call therefore ends one measurement and begins the next.
+To detect progress, the client uses the link's ``outflow`` object, which measures what TCP has
+delivered. Each call of its ``look()`` method records in ``waiting_bytes`` how many bytes are
+unacknowledged, and the next call returns how many of those have arrived since. Each call therefore
+ends one measurement and begins the next.
 """
 
 from __future__ import annotations

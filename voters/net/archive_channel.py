@@ -1,11 +1,15 @@
-"""Connects a voter to its archive process, through a local socket pair and lines of JSON settings.
+"""Connects a voter to its archive process. Datagrams travel over a local socket pair, and settings
+are sent as lines of JSON.
 
-While the archive has followers, which receive the stream from it by unicast, the voter passes it
-every stream datagram. That takes one non-blocking send, however many followers there are. The
-archive sends back the followers' datagrams for the voters, and RENEWAL, which means that it still
-has followers. So an archive that exits or hangs costs the voter nothing. While the archive has
-followers in its overflow (``archive.overflow``), it also sends statistics about them for the
-voter's status.
+Nodes that receive the stream from the archive by unicast are called its *followers* here. While
+there are any, the voter passes every stream datagram to the archive. That takes one non-blocking
+send, however many followers there are. The archive sends back:
+
+- the datagrams that its followers address to the voters;
+- a periodic RENEWAL message, which means that it still has followers. Without these the voter stops
+  passing datagrams, so an archive that exits or hangs costs the voter nothing;
+- statistics for the voter's status about the followers in its overflow (``archive.overflow``),
+  while there are any.
 
 Once a second, the voter also sends its newest *confirmation*, which says which slot was the newest
 at what time. The archive computes the age of the voter's data from it, so the age keeps rising if

@@ -1,9 +1,14 @@
-"""Catch-up for a voter that fell behind, from another voter's archive.
+"""Lets a voter that has fallen behind download the missing slots from another voter's archive.
 
-One request is in flight at a time. ``paxos`` chooses the voter and the first slot
-(:meth:`VoterCatchup.ask`). The result is an event (``Learn``, or ``CatchupFailed`` if there is no
-usable answer) or a verified snapshot that is durable on disk. An interrupted download resumes at
-the next voter, if that voter offers the same bytes.
+The Paxos algorithm chooses which voter to ask, and from which slot (:meth:`VoterCatchup.ask`). One
+request is in flight at a time, and it has one of three results:
+
+- Log entries, which are passed to the algorithm as a ``Learn`` event.
+- A snapshot, which has been verified and is durable on disk.
+- A ``CatchupFailed`` event, if there is no usable response.
+
+If the download of a snapshot is interrupted, it resumes from the next voter, provided that this
+voter offers the same bytes.
 """
 
 from __future__ import annotations

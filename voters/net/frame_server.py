@@ -1,16 +1,24 @@
-"""TLS servers for framed messages, with limits on connections and idle time.
+"""A TLS server that protects a voter from invalid input, and from connections that tie up its
+resources.
 
-Peer links and client connections both carry untrusted bytes, so a voter accepts both through
-:class:`FrameServer`. The server splits each connection into frames, counts invalid input by reason,
-closes that connection, and lets no exception escape. A connection without a certificate of the
-cluster gets no further than :class:`TlsAcceptor`, which limits handshakes.
+Connections from other voters and from clients both carry untrusted bytes, so a voter accepts both
+through :class:`FrameServer`. It splits each connection's data into messages, called *frames*. On
+invalid input, it counts the reason and closes that connection, and no exception escapes. A
+connection without one of the cluster's certificates gets no further than :class:`TlsAcceptor`,
+which limits handshakes.
 
-Limits: ``connections_max`` connections, a share of them per certificate; STRANGER_S_MAX seconds
-until the first permitted frame; FRAME_S_MAX seconds to finish a frame; UNFINISHED_BYTES_MAX bytes
-of unfinished frames in total; ``write_bytes_max`` bytes not yet read by the other end. Both times
-start again whenever the frame makes progress. At a connection limit, a new connection evicts the
-oldest connection that has sent no permitted frame, or else a connection that has been idle for
-IDLE_S_MIN. TCP keep-alive and TCP_USER_TIMEOUT detect a machine that has vanished.
+The code that handles a connection's frames decides whether each is *permitted*. The limits are:
+
+- There are at most ``connections_max`` connections, and one certificate may use only a share of
+  them. At a limit, a new connection evicts the oldest one that has sent no permitted frame, or else
+  one that has been idle for IDLE_S_MIN seconds.
+- A new connection has STRANGER_S_MAX seconds to send a permitted frame, and a frame that has begun
+  must be finished within FRAME_S_MAX seconds. Both timers restart whenever the frame makes
+  progress.
+- Unfinished frames may take up UNFINISHED_BYTES_MAX bytes in total.
+- At most ``write_bytes_max`` bytes may be waiting for the other end to read them.
+
+TCP keep-alive and TCP_USER_TIMEOUT detect a machine that has vanished.
 """
 
 from __future__ import annotations

@@ -1,9 +1,14 @@
-"""A voter's side of the stream: sending to listeners, and receiving their requests and reports.
+"""A voter's sockets for the stream, which send it to listeners and receive their repair requests
+and reports.
 
-Each sealed datagram is multicast to ``stream.group:port``. Listeners multicast their repair
-requests and reports to ``stream.group:port + 1``. Details go to that port too, because only
-monitors listen there (``core.stream.tip_schedule``). All kinds also pass through the voter's
-archive (``archive_channel``), for followers without multicast.
+The voter encrypts each datagram and multicasts it to the group and port in the cluster file's
+``[stream]`` table. Listeners multicast their repair requests and reports to the same group, at that
+port plus 1. The voter's extra heartbeats for monitoring, called *details*, go to this second port
+too, because they are only for the monitoring tools that listen there
+(``core.stream.tip_schedule``).
+
+All of this traffic also passes through the voter's archive (``archive_channel``), for listeners
+that have no multicast.
 
 ``stream.mode`` selects whether multicast is used. With "auto", a voter on a machine without
 multicast starts anyway, and retries periodically.

@@ -1,23 +1,25 @@
-"""A voter's transport: messages between voters, and the entry point to the links and the stream.
+"""Carries a voter's messages to and from the other voters, and gives the voter one interface to all
+of its sockets except those for clients.
 
-There are five paths. All are non-blocking, and none needs an ``await`` per datagram:
+Traffic takes five paths. All are non-blocking, and none needs an ``await`` for each datagram. The
+code says *sealed* for encrypted and authenticated.
 
-========================  ===================================================================
-voter -> voter, small     sealed UDP on ``peer_port``, in at most PEER_DATAGRAMS_MAX datagrams
-voter -> voter, large     TLS to ``peer_port`` (``links``): messages over
-                          PEER_UDP_BODY_BYTES_MAX bytes, Fetch and Fetched, Accepts on a
-                          crowded link, and first of all the secret that seals the datagrams
-voter -> listeners        sealed multicast, one datagram at a time (``multicast``)
-listeners -> voters       repair requests and reports, by sealed multicast (``multicast``)
-voter <-> its archive     both kinds of stream datagrams, for followers without multicast
-========================  ===================================================================
+- Small messages between voters go by sealed UDP to ``peer_port``, each in at most
+  PEER_DATAGRAMS_MAX datagrams.
+- Other messages between voters go over TLS to ``peer_port`` (``links``). These are messages over
+  PEER_UDP_BODY_BYTES_MAX bytes, a candidate's requests for values and their replies (``Fetch`` and
+  ``Fetched``), and proposals (``Accept``) on a congested link. Before any of them, the connection
+  carries the secret that seals the sender's datagrams.
+- The stream goes to listeners by sealed multicast, one datagram at a time (``multicast``).
+- Listeners' repair requests and reports arrive by sealed multicast (``multicast``).
+- For listeners without multicast, both of those pass between the voter and its archive.
 
-A voter drops another voter's datagrams until that voter's secret has arrived. The secret is new at
-each start, so datagrams recorded earlier are useless. A message that cannot be sent now is dropped
-and counted; the algorithm resends the message.
+A voter drops another voter's datagrams until that voter's secret has arrived. The secret changes at
+every startup, so datagrams that were recorded earlier are useless. A message that cannot be sent
+immediately is dropped and counted, and the Paxos algorithm resends it.
 
-The set of peers changes at run time (``address_book``). Messages from a disk without a seat are
-dropped, and so are messages from a voter with another state machine (``machine_check``).
+The set of voters changes at run time (``address_book``). Messages are dropped if the sender's disk
+has no seat, or if the sender runs a different state machine (``machine_check``).
 """
 
 from __future__ import annotations

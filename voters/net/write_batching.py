@@ -1,13 +1,14 @@
-"""Write batching: a leader collects the commands of clients that write in a loop into one batch.
+"""Lets the leader briefly delay commands, so that clients that write in a loop share one commit.
 
-Most of the cost of a commit is paid once per batch. Without batching, clients that write again as
-soon as they have their reply drift apart into many small batches. Such a client is called a
-*regular*. A regular's command waits until the other regulars have sent theirs. Counted from the
-latest commit, the command waits at most that commit's duration plus CLIENT_S for each client in
-that commit. A command from any other client ends the wait at once, and a single connection never
-waits.
+Most of the cost of a commit is paid once per batch of commands. A client that writes again as soon
+as it has its reply is called a *regular*. Left alone, regulars drift apart in time and produce many
+small batches. So the leader holds a regular's command until the other regulars have sent theirs.
 
-Pure: callers pass the time, in seconds.
+The wait is measured from the latest commit. It lasts at most as long as that commit took, plus
+CLIENT_S seconds for each client in it. A command from a client that is not a regular ends the wait
+immediately, and a connection that is the only one writing never waits.
+
+This module does no I/O: callers pass in the time, in seconds.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Builds the initial snapshot of a new cluster from the data of an old one.
 
-The code calls this snapshot the new cluster's *life*.
+In the code, this snapshot is represented by the class :class:`Life`.
 
 The snapshot contains the old cluster's state and sessions, so a retried command is still applied
 only once. Its slot is higher than any slot that the old cluster can have reported. Its hash chain

@@ -1,5 +1,6 @@
-"""The running voter: the loop around ``paxos.step``, and the state that a leader keeps. Start
-reading at ``voter``."""
+"""The running voter: the main loop that drives the Paxos algorithm (``paxos.step``), and the extra
+state that a leader keeps. Start reading at ``voter``.
+"""
 
 from typing import TYPE_CHECKING
 

@@ -1,16 +1,18 @@
-"""Batching of Accepts for the followers that a commit does not need.
+"""Reduces a busy leader's work by batching its proposals to the followers that commits do not wait
+for.
 
-A commit waits for the fastest majority. The other followers are *spare*: each Accept costs them a
-sync and costs the leader a vote to read, without making the commit faster. So while Accepts follow
-each other closely, the Accepts for spare followers are held until the next tick and sent as one
-message.
+The leader proposes values in ``Accept`` messages, and a commit waits only for the fastest majority.
+The followers in that majority are *needed*, and the others are *spare*. Each Accept costs a spare
+follower a disk sync, and costs the leader a vote to read, without making the commit any faster. So
+while Accepts are following each other closely, those for spare followers are held until the voter's
+next timer tick, and then sent as one message.
 
-The latest commit determines which followers are spare. If a needed follower fails, one commit waits
-for that tick, and the follower whose vote decided that commit is needed from then on.
+The latest commit determines which followers are spare. If a needed follower fails, one commit has
+to wait for that tick. The follower whose vote completes that commit is needed from then on.
 
-Between two ticks, all Accepts for needed followers carry the tip of the first Accept. These
-followers therefore also learn of committed slots once a tick, and that work does not delay each
-vote.
+An Accept also carries the leader's tip, which tells a follower what has been committed. Between two
+ticks, all Accepts for needed followers repeat the tip of the first one. So these followers also
+learn of new commits only once per tick, and processing those commits does not delay every vote.
 
 This is safe: any network may delay messages, a merged Accept proposes the same values in the same
 slots under the same ballot, and an old tip stays true. The module uses no sockets and no clock:

@@ -1,5 +1,6 @@
-"""The checks that a voter runs once a second: the right to vote, credentials, revocations and disk
-space."""
+"""The checks that a voter runs once a second: whether it still has the right to vote, whether its
+credentials or the revoked certificates have changed, and how much disk space is free.
+"""
 
 from __future__ import annotations
 

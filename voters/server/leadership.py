@@ -1,19 +1,20 @@
-"""The state that a voter keeps only while leading under one ballot.
+"""The state that a voter keeps only while it is the leader under one ballot.
 
-A :class:`Leadership` is created when the voter becomes leader, and dropped when the voter stops
-leading. The object holds the pending commands, linearizable reads and lease renewals, the lease
-clock and the members' controller. The object does not run the algorithm, but returns proposals and
-heartbeat rounds as events, and the voter's loop applies them.
+A :class:`Leadership` is created when the voter becomes leader, and dropped when it stops leading.
+It holds:
 
-A linearizable read or a lease renewal is answered when the conditions of ``paxos.reads`` hold.
+- The commands, linearizable reads and lease renewals that are waiting for a reply. Each comes from
+  a :class:`Caller`, which is a client's connection or any other front end.
+- The lease clock, which decides when leases expire. Its rules, LC1 to LC5, are in ``lease_clock``.
+- The members' *controller*, which proposes commands that update members, for example when a
+  member's lease expires. The code calls these commands *steps*.
 
-Renewals have a queue of their own, and their own time in each turn. So reads do not delay them.
+The object does not run the Paxos algorithm. When it needs to propose a value or to send a round of
+heartbeats, it returns an event, which the voter's loop passes to the algorithm.
 
-*Members* are the processes that register in the metadata. Their *controller* runs only in the
-leader, and proposes commands (*steps*) that update them, for example when a member's lease expires.
-Rules LC1 to LC5 are stated in ``lease_clock``.
-
-The sender of a request is a :class:`Caller`: a client's connection, or any other front end.
+A linearizable read or a lease renewal is answered once the conditions in ``paxos.reads`` hold.
+Renewals have their own queue, and their own share of the time in each loop iteration, so reads do
+not delay them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,12 @@
 """The leader's lease clock, which decides when a lease has expired.
 
-The module is pure: the caller passes in the time, and the heartbeat rounds that an accept quorum
-has acknowledged. Rules (docs/internals/protocol.md, "Leases"):
+A lease should not expire because the leader was paused or cut off, and so could not be reached for
+a renewal. The clock is therefore driven by *heartbeat rounds*: the leader sends a heartbeat to the
+other voters, and the round is complete when a majority (an *accept quorum*) has acknowledged it. A
+lease's *holder* is the client that renews it.
+
+The module does no I/O: the caller passes in the time and the acknowledged rounds. The rules are
+(see also docs/internals/protocol.md, "Leases"):
 
 - LC1. The clock advances only when an accept quorum has acknowledged a *newer* heartbeat round. The
   clock then counts the real time since the last advance. But a long round may have been a pause, in

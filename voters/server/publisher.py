@@ -1,14 +1,18 @@
-"""Publishing the multicast stream: committed slots, tips and repairs. A tip is the stream's
-heartbeat, with the newest committed slot and the log's hash there. A repair sends missed slots
-again.
+"""Publishes a voter's stream to listeners.
 
-Committed runs are split into datagrams, each with the chain value before the datagram's first slot.
-A value that is too large for a datagram is sent in parts (``stream.parts``). If the value is too
-large for that, or the stream is far behind, the value is left out, and the next tip names the slot.
+The stream carries committed slots, tips and repairs. A *tip* is the stream's heartbeat, with the
+newest committed slot and the log's hash at that slot. A *repair* resends slots that a listener has
+missed.
 
-Recent committed slots stay in a ``RepairCache``, so repair requests need no disk access. A request
-costs the loop only reading one datagram and recording the range. Repairs have a limit in bytes per
-second, which newly committed slots do not count against.
+Consecutive committed slots are packed into datagrams, each of which includes the log's hash from
+just before its first slot. A value that is too large for one datagram is sent in parts
+(``stream.parts``). If it is too large even for that, or if the stream is far behind, the value is
+left out. Listeners then learn from the next tip that its slot exists.
+
+Recently committed slots stay in a ``RepairCache``, so repairs need no disk access. To take a repair
+request, the voter's loop only has to read one datagram and note which slots it asks for. Repairs
+are limited to a number of bytes per second, and newly committed slots do not count against that
+limit.
 
 :class:`Publisher` builds the datagrams, and uses no sockets and no clock: ``send`` takes an encoded
 datagram body, and callers pass in the time. :class:`StreamScheduler` connects the publisher to the

@@ -1,9 +1,13 @@
-"""A leader's queue of linearizable requests: first confirmed in order, then answered fairly.
+"""Queues linearizable requests on the leader until it is safe to answer them, and then serves
+clients fairly.
 
-A request is *unconfirmed* until a later heartbeat round is acknowledged and the request's slot is
-applied. Then the request is *ready*. Ready requests are served round-robin between certificates,
-and between the connections of each certificate, so a client with many reads delays only itself.
-Pure: callers pass the time.
+A request is *unconfirmed* until two things have happened: a majority has acknowledged a round of
+heartbeats that began after the request arrived, and the leader has applied the slots that the
+request must see. Requests are confirmed in order of arrival, and are then *ready*.
+
+Ready requests are served round-robin between certificates, and between the connections of each
+certificate, so a client with many reads delays only itself. This module does no I/O: callers pass
+in the time.
 """
 
 from __future__ import annotations

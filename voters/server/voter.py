@@ -1,29 +1,32 @@
-"""The voter's main loop. The loop owns the :class:`State` and carries out the effects of
-``paxos.step``.
+"""The voter's main loop, which feeds events to the pure Paxos algorithm (``paxos.step``) and
+carries out the effects that it returns. The loop owns the algorithm's :class:`State`.
 
-A *turn* is one synchronous pass of the loop. A turn runs whenever there is input: datagrams, a
-finished sync, client requests or a tick. The turn reads a bounded amount of input and *folds* that
-input: each event goes through the core's :class:`VoteGate`, which checks the step and holds back
-the votes. Then, in this order:
+A *turn* is one synchronous pass of the loop. It runs whenever there is input: datagrams, a finished
+disk sync, client requests or a timer tick. The turn reads a bounded amount of input and *folds* it,
+which means running the events through the algorithm one at a time. Each event goes through
+:class:`VoteGate`, which checks the algorithm's step and holds back votes until they are on disk.
+Then, in this order:
 
-1. Messages that do not depend on the disk are sent at once (but see ``accept_batching``).
+1. Messages that do not depend on the disk are sent immediately (but see ``accept_batching``).
 2. Records are passed to the journal, whose thread syncs them while the loop continues. A follower
-   with a fast disk waits a moment for that. Votes wait for the sync. A voter's vote for itself
-   becomes an event in the turn that sees the sync completed.
-3. Committed runs are applied, waiting clients get their replies, and the runs are published to the
-   stream. A follower that received only Accepts defers this to a tick (see APPLY_S) or to the next
-   request. What would take too long is left to later turns (see ``sliced``).
+   with a fast disk waits briefly for the sync instead. Votes are sent only after the sync. A
+   voter's vote for itself becomes an event in the turn that sees the sync complete.
+3. Committed slots are applied, waiting clients get their replies, and the slots are published to
+   the stream. A follower that has received only proposals (``Accept``) defers this until a tick
+   (see APPLY_S) or the next request. Work that would take too long is left to later turns (see
+   ``sliced``).
 
-This module has the order of these steps. The state of each job is in a separate part: ``loop``
-(when to take a turn, applying, the periodic work), ``leadership`` (state that exists only while
-this voter leads), ``requests`` (requests other than commands), ``admin`` and ``publisher``.
+This module determines the order of these steps. The rest is in ``loop`` (scheduling turns, applying
+slots, and periodic work), ``leadership`` (state that exists only while this voter leads),
+``requests`` (requests other than commands), ``admin`` and ``publisher``.
 
-*Fixed* means committed. The *stream* carries the committed log to the *listeners*, which keep
-copies but do not vote. A *tip* announces the last committed slot and the log's hash there.
-``genesis`` is None until the cluster's first slot is known, and ``eras`` says who the voters are.
+In the code, ``fixed`` means committed. ``genesis`` is the content of the cluster's first slot,
+which lists the initial voters, and is None until that slot is known. ``eras`` says who the voters
+are for each range of slots.
 
-This module makes no protocol decisions. Fatal errors (a broken invariant, a failed disk, a fenced
-journal, an unknown feature level) stop the voter with :class:`VoterFailedError`.
+This module makes no protocol decisions. A fatal error stops the voter with
+:class:`VoterFailedError`: a broken invariant, a failed disk, a journal that the cluster no longer
+accepts, or an unknown feature level.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Pending watch requests, indexed by row.
+"""Holds the requests of clients that are waiting for a row of the state, such as a key or a member,
+to change.
 
-A leader has one :class:`Watches`. Applying a slot looks up only the rows that the slot changed. A
-watch costs nothing per tick, and nothing for slots that change other rows.
+A leader has one :class:`Watches`, which indexes these requests by row. When a slot is applied, only
+the rows that it changed are looked up. So a waiting request costs nothing as time passes, and
+nothing when other rows change.
 """
 
 from __future__ import annotations

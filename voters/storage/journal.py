@@ -1,28 +1,31 @@
-"""The journal of a running voter, and the threads that write the journal. See ``segments`` for the
-format.
+"""Writes a voter's journal, so that its promises, accepted values and committed slots survive a
+crash.
 
-The journal makes promises, accepts and committed slots survive a crash.
+The journal is a series of files, called *segments*. ``segments`` describes their format.
 
 Readable data may not be on the disk
 ====================================
-When a sync fails, Linux marks the pages as written and keeps their content in memory. A restarted
-voter then reads records that are not on the disk, and a later sync writes nothing (Rebello et al.,
-USENIX ATC 2020). So ``open`` rewrites everything that was read from the last segment and syncs the
-segment, before any vote depends on that data. A crash during this loses nothing: the bytes are the
-same, and a disk writes a sector atomically. Only the last segment needs this. Each earlier segment
-was fully synced before the next was used. A prepared segment is recreated by ``start``, which also
-syncs the directory. :mod:`voters.storage.snapshots` rewrites the snapshot that was read in the same
-way.
+When a sync fails, Linux marks the pages as written but keeps their content in memory. A restarted
+voter then reads records that are not on the disk, and a later sync does not write them (Rebello et
+al., USENIX ATC 2020). So ``open`` rewrites everything that it has read from the last segment, and
+syncs it, before any vote depends on that data. A crash during the rewrite loses nothing, because
+the bytes are the same and a disk writes each sector atomically.
+
+The other segments do not need this. Each earlier one was fully synced before the next was used. The
+empty segment that is prepared in advance is recreated by ``start``, which also syncs the directory.
+:mod:`voters.storage.snapshots` rewrites the snapshot that it has read in the same way.
 
 Threads
 =======
-One event loop calls ``append`` and ``submit``. The sync thread writes the batches, and wakes the
-loop through a Wakeup. While the disk is fast, a follower's loop waits a moment for the sync
-instead. The keeper thread prepares the next segment, deletes old segments and measures the free
-space. Between ``start`` and ``close``, only these two threads touch the disk, so a disk that hangs
-never stops the loop. A failed or short write or sync is never retried, because the content of the
-disk is unknown after such a failure. The journal has then failed permanently, and the voter must
-stop.
+One event loop calls ``append`` and ``submit``. Between ``start`` and ``close``, only two threads
+touch the disk, so a disk that hangs never stops that loop:
+
+- The *sync* thread writes the batches of records, and then wakes the loop. While the disk is fast,
+  a follower's loop waits briefly for the sync instead.
+- The *keeper* thread prepares the next segment, deletes old segments and measures the free space.
+
+A failed or short write, or a failed sync, is never retried, because the content of the disk is then
+unknown. The journal has failed permanently, and the voter must stop.
 """
 
 from __future__ import annotations

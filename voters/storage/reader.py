@@ -1,13 +1,17 @@
-"""Reading committed slots from the journal and snapshot files of a voter, which may be running.
+"""Reads committed slots from a voter's journal and snapshot files, even while the voter is running.
 
-To find a slot, the reader keeps no values in memory, only *bases*: positions in the journal at
-which ``state.replay`` can start. A base is a (committed slot, chain, segment, offset) such that
-every value above that slot is at or after that position. Segment headers and snapshots give bases,
-and more are recorded while reading, BASE_SLOTS apart. A :class:`Cursor` replays from a base, which
-verifies the hash chain of everything that is read.
+The reader keeps no values in memory. To find a slot, it replays the journal (``state.replay``) from
+an earlier starting point, called a *base*. A base consists of a committed slot, the chain at that
+slot, and a position in the journal (a segment and an offset). The values of all later slots are
+stored at or after that position.
 
-The data may be unsynced or half written, and both are harmless. A slot is committed whether or not
-this disk keeps the slot, and a partial entry fails the checksum and counts as "not there yet".
+Segment headers and snapshots provide bases, and the reader records more as it reads, BASE_SLOTS
+slots apart. A :class:`Cursor` does the replaying, which also verifies the hash chain of everything
+that it reads.
+
+The reader may see data that is not synced yet, or only half written. Both are harmless. A committed
+slot stays committed even if this disk loses it, and a partial entry fails its checksum and is
+treated as not written yet.
 """
 
 from __future__ import annotations

@@ -2,19 +2,20 @@
 the log.
 
 The ``results`` directory has one file for every FILE_SLOTS slots, named after the first of them.
-Each slot has 16 big-endian bytes at a fixed offset::
+Each slot has a 16-byte entry at a fixed offset, with these big-endian fields:
 
-    8 the start of the hash chain at the slot, 4 checksum of the result,
-    4 CRC-32 of these 12 bytes, started from the journal's incarnation
+- 8 bytes: the first bytes of the chain (the log's hash) at that slot.
+- 4 bytes: the checksum of the result.
+- 4 bytes: a CRC-32 of the previous 12 bytes, seeded with the journal's incarnation.
 
 The files are never synced. They survive a crash of the process, but a power failure may lose or
 tear any part of them. An entry counts as unknown if it is missing, corrupt, or from another log or
 journal. So a failed read or write is only logged, and the voter does not wait for a write that
 hangs.
 
-Three small files, called *notes*, are stored alongside: ``meaning`` describes the class that was
-used in the last run, ``versions`` lists that run's Python and library versions, and ``code``
-identifies the code that ran each slot. See ``service.calls``.
+Three small files, called *notes*, describe the user's code that produced the results. ``meaning``
+describes the class that was used in the last run, ``versions`` lists that run's Python and library
+versions, and ``code`` identifies the code that ran each slot. See ``service.calls``.
 """
 
 from __future__ import annotations

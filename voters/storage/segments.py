@@ -1,13 +1,16 @@
-"""The journal's segment files: their format, and the rules of recovery. This module does no I/O.
+"""Defines the format of the journal's files, and how recovery tells an interrupted write, which is
+harmless, from corruption. This module does no I/O.
 
 Format
 ======
-A journal is a directory of segment files ``<10 digits>.journal``, numbered without a gap, and a
-file ``lock``. A segment is filled with zeros before first use (so that a sync writes data only, no
-metadata) and is never used twice. A segment is a sequence of frames of :mod:`trex_core.wire.frames`
-(channel JOURNAL, salt = segment number, counter = offset of the frame in the segment,
-sender/incarnation/boot = the voter's), without padding between them, then zeros. A frame's body is
-::
+A journal is a directory that contains a file ``lock``, and consecutively numbered *segment* files
+named ``<10 digits>.journal``. A segment is *prepared* before its first use by filling it with
+zeros, so that a sync has to write only data and no file metadata. A segment is never reused.
+
+A segment holds a sequence of frames (:mod:`trex_core.wire.frames`) with no padding between them,
+followed by zeros. In each frame, the channel is JOURNAL, the salt is the segment's number, and the
+counter is the frame's offset in the segment. The sender, incarnation and boot number are the
+voter's. A frame's body is::
 
     offset size field
     0      4    length of the body with all bits inverted: the length is known to be right
@@ -17,14 +20,16 @@ sender/incarnation/boot = the voter's), without padding between them, then zeros
 
 An entry is one of
 
-* :class:`SegmentHeader`, only as the first entry of each segment. The header holds the promise,
-  ``fixed`` (committed) slot, chain and genesis from *before* the batch that follows, the highest
-  slot in any earlier segment, the end of the previous segment, and the size to which this file was
-  filled. Each header repeats what is still valid, so deleting an old segment loses no promise.
-* :class:`Batch`: records, and the offset up to which this segment was synced before the batch was
-  written (all earlier segments were fully synced). One write is one or more Batch frames, preceded
-  by the header if the write opens a segment, and followed by one ``fdatasync``.
-* :class:`Stop`: the voter shut down cleanly. Nothing follows in this segment.
+- :class:`SegmentHeader`, only as the first entry of each segment. It records the voter's state from
+  *before* the batch that follows: the promise, the newest committed slot (``fixed``), the chain,
+  and the content of the cluster's first slot (``genesis``). It also records the highest slot in any
+  earlier segment, the end of the previous segment, and the size to which this file was filled. Each
+  header repeats what is still valid, so deleting an old segment loses no promise.
+- :class:`Batch`, which holds records, and the offset up to which this segment was synced before the
+  batch was written (all earlier segments were fully synced). One write consists of one or more
+  Batch frames, preceded by the header if the write opens a segment, and followed by one
+  ``fdatasync``.
+- :class:`Stop`, which means that the voter shut down cleanly. Nothing follows in this segment.
 
 Reading
 =======
@@ -39,15 +44,16 @@ the first unreadable frame, at offset o of segment n, the reader decides:
    The torn write is discarded and reported.
 4. Anything else is damage. The journal is refused.
 
-Missing or short files are damage too. A file is filled, and the file's name and size are durable,
-before first use. A start truncates the file only after the next segment's header is durable. So the
-last segment must have the size given in the header, and only a batch that extends beyond that size
-can be cut off by the end of the file. If the file is shorter, the file's end or all later segments
-are lost. Also, a prepared segment proves that the previous segment exists and has a header.
+Missing or short files are damage too. The zeros, name and size of a segment are durable before its
+first use, and at startup a segment is truncated only after the next one's header is durable. So the
+last segment must have the size that its header states, and only a batch that extends beyond that
+size can be cut off by the end of the file. If the file is shorter, then either its end or all later
+segments have been lost. Likewise, a prepared segment proves that the previous segment must exist
+and have a header.
 
-A start skips the oldest segments if its snapshot replaces them, which means that they hold no slot
-above it. They are kept only for catch-up, which checks what it reads. The start reads their headers
-to see who wrote them, and ignores any damage in them.
+At startup, the voter skips the oldest segments if they hold no slot beyond its snapshot. They are
+kept only for catch-up, which checks what it reads. The voter reads their headers to see who wrote
+them, and ignores any damage in them.
 
 Some damage cannot be detected. In the very last write, two kinds look like a torn write: a sector
 that was turned to zeros, and any damage to a frame whose values contain an aligned sector of zeros.

@@ -1,7 +1,11 @@
 """Decides what a member's holder writes to the cluster, and when it may write.
 
 The *holder* is the process that renews the member's lease and runs its health check. It records the
-results in the member's ``trex.*`` attributes, which are called *marks*. These functions are pure.
+results in the member's ``trex.*`` attributes, which are called *marks*.
+
+Only one process may hold a member's id at a time. A new holder therefore waits until the previous
+holder's lease is gone, and each write is a transaction that takes effect only if its conditions
+still hold. The functions here are pure, and follow these rules:
 
 - H1. The marks say what the checks of the holder's own process have shown (``health``).
 - H2. A write compares the member's slot, that the holder's lease lives, and that the lease of the

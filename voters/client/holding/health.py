@@ -1,7 +1,19 @@
 """Derives a member's health from the results of its health check.
 
-The *holder* is the process that runs the check and writes the member's state. These functions are
-pure.
+The *holder* is the process that runs the check and writes the member's state. When the check takes
+a member down, the holder marks it as either *failing* or *stopped*. A failing member may still get
+requests if most of its ring looks unhealthy, but a stopped member never does. A *strict* member is
+one that must never get requests while it is down.
+
+The check can keep a member stopped for one of four reasons:
+
+- *starting*: its check has not passed yet.
+- *overdue*: its check has still not passed after OVERDUE_S seconds.
+- *on standby*: it is strict, and its check gives a clear negative answer.
+- *out of order*: its port is closed, its server has crashed or failed to start, or it is strict and
+  its check fails in another way.
+
+The functions here are pure, and follow these rules, in which ``failures`` is a setting:
 
 - C1. A member comes up after one pass, and goes down after ``failures`` failures in a row.
 - C2. Until its process has passed once, a member is starting. After OVERDUE_S it is overdue.

@@ -1,9 +1,11 @@
-"""Keeps a member that has a health check or a grace period registered.
+"""Keeps a member registered when it has a health check or a grace period.
 
-The holder runs a loop: it reads the member, writes whatever differs from the desired state, and
-waits for a change. Checks and callbacks run in separate tasks, and the client renews the lease in
-the background. The lease counts as lost only when the voters say so, because nobody can tell that
-the member is out of service while the voters are not responding.
+The object that does this, the *holder*, runs a loop: it reads the member, writes whatever differs
+from the desired state, and waits for a change. Checks and callbacks run in separate tasks, and the
+client renews the lease in the background.
+
+The holder treats the lease as lost only when the voters say so, and not merely because they are
+unresponsive. While they are not responding, nobody can tell that the member is out of service.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
-"""Plans of the ring, on the client's side. Each step is one transaction, and is safe to repeat.
+"""The client's methods for *plans*, which change a ring in steps so that data can be copied before
+its owners change.
 
-A step reads the ring and the plans, computes what to write (``hand_run``), and writes only if
-nothing that the step depends on has changed meanwhile. Otherwise the step reads again. So any
-client may run a step, and several may do so at once. In a ring of nodes the calls go to
-``node_plans``.
+Each step is one transaction, and is safe to repeat. It reads the ring and the plans, computes what
+to write (``hand_run``), and writes only if nothing that it depends on has changed in the meantime.
+Otherwise, it reads again. So any client may run a step, and several may do so at the same time.
+
+If the ring's members are storage nodes of the data store add-on, the calls are passed to
+``node_plans`` instead.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""The steps of a plan (a change of the ring) that a client runs: what each step writes, computed
-from the current ring and plans.
+"""Computes what each step of a plan writes, from the current ring and its plans.
 
-A function that returns an :data:`Edit` refuses a step that is too early or wrong, and explains what
-has to come first. ``api`` carries the edits out.
+A *plan* changes a ring in steps, so that data can be copied before its owners change. This module
+is for the plans that a client runs itself.
+
+A step's function returns an :data:`Edit`, which describes the transaction, and ``api`` carries it
+out. If the step is too early or wrong, the function rejects it and explains what has to happen
+first.
 """
 
 from __future__ import annotations

@@ -1,15 +1,20 @@
-"""Checking whether members of a ring may be stopped now: ``trex ring may-stop``.
+"""Checks whether members of a ring can safely be stopped now, for ``trex ring may-stop``.
 
-A node that has just died, or whose disk has just failed, counts as current until its lease ends. So
-the other owners of the keys must show that they work. One transaction asks them, and each owner
-answers with one write. No other node writes or is asked anything.
+In the data store add-on, the other owners of a storage node's keys must be able to serve them while
+it is stopped. The cluster's state cannot prove that: a node that has just died, or whose disk has
+just failed, still counts as in sync until its lease expires. So those owners must show that they
+work. One transaction asks them, and each responds with one write. No other node is asked or writes
+anything.
 
-An owner that has been reported or is held out does not count. The others have RUNNING_S to respond:
+An owner does not count if it has been reported as faulty, or if an operator is keeping it down with
+``trex ring hold-out``. The others have RUNNING_S seconds to respond. The response depends on the
+kind of node, and on whether it has a *label*, which is a string that is stored with its data to
+identify the disk:
 
-- A node with a label must return the right label from ``load_label``.
-- A node over HTTP must send its next request for work, with the right label if it has one. A copy
-  or a deletion in progress delays that request.
-- A Python node with ``has_data`` must apply a new slot, which proves nothing about its disk.
+- A node with a label must return the right label from its ``load_label`` callback.
+- A node that uses the HTTP API must send its next request for work, with the right label if it has
+  one. A copy or a deletion in progress delays that request.
+- A Python node that uses ``has_data`` must apply a new slot, which proves nothing about its disk.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Reading a ring with its members and plans, for all plans and for an operator's tools."""
+"""Reads a ring together with its members and its *plans*, which are changes to the ring that are
+carried out in steps. The code for plans and the operator's tools both use the result.
+"""
 
 from __future__ import annotations
 

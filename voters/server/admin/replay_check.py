@@ -1,8 +1,8 @@
 """Checks that commands produce the same results when they are replayed after a restart.
 
-Only results that come from a user's code are compared, ignoring the messages of exceptions. Equal
-results do not prove that the state is equal, so replaying with changed code always causes a
-warning.
+Only results that come from a user's code are compared, and the messages of exceptions are ignored.
+Changed code could return the same results and still produce a different state, so replaying with
+changed code always causes a warning.
 """
 
 from __future__ import annotations

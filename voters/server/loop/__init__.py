@@ -1,4 +1,4 @@
-"""The parts of the voter's main loop. Each part holds the state of one job.
+"""The helpers of the voter's main loop. Each module handles one task, and keeps the data for it.
 
-Start with ``server/voter.py``, which calls the parts in order, and then ``scheduler``.
+Start with ``server/voter.py``, which calls the helpers in order, and then read ``scheduler``.
 """

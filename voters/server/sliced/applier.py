@@ -1,8 +1,9 @@
-"""Applying committed slots without blocking the voter's loop.
+"""Applies committed slots without blocking the voter's main loop.
 
-A slot may take a few microseconds or, for the largest transaction, longer than a heartbeat. So the
-loop applies for at most SLICE_S at a time, and a command that may take long is computed in a thread
-first. Meanwhile the voter goes on voting, and the replica stays at the slot before.
+Applying a slot may take a few microseconds or, for the largest transaction, longer than the
+interval between heartbeats. So the loop stops applying slots after SLICE_S seconds, and continues
+in a later iteration. A command that may be slow is first computed in a thread. Meanwhile the voter
+keeps voting, and its state stays as of the previous slot.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""Holds queries for the owner of a key until the ring has been updated, in short time slices.
+"""Makes queries for the owner of a key wait while the voter brings the hash ring up to date.
 
-Building a ring with a million tokens takes seconds, so such queries have to wait. Each is answered
-from the first ring that is at least as new as the state at the moment when the query became ready.
-This keeps the query linearizable, and guarantees a response however often the members change in the
-meantime.
+Building a ring with a million tokens takes seconds, so it is done in short time slices, and the
+members may change again in the meantime. A query therefore does not wait for the very latest ring.
+It notes the state's slot at the moment when it could otherwise have been answered, and is answered
+from the first ring that is at least that new. This keeps the query linearizable, and guarantees a
+response however often the members change.
 """
 
 from __future__ import annotations
