@@ -43,7 +43,7 @@ class NotReadyError(RuntimeError, BaseTrexError):
 
 
 class NoPartitionError(LookupError, BaseTrexError):
-    """The listener knows no group of this name, or the group has no partition of this name."""
+    """The listener does not know this group of workers, or the group has no such partition."""
 
 
 class ListenerStatus(msgspec.Struct, frozen=True):
@@ -76,9 +76,9 @@ class ListenerStatus(msgspec.Struct, frozen=True):
     """Why no voter confirms the listener's state, and what to do; None if all is well. While
     there is trouble, ``tip`` and ``lag`` may be too low."""
     machine: str = ""
-    """What the cluster runs: "metadata", "service:NAME", or "machine" for a ``Machine`` written by
-    the user, which has no metadata. "" until a voter has reported the machine; voters of older
-    versions never do."""
+    """The state machine that the cluster runs: "metadata" for the built-in one (keys, members,
+    leases and locks), "service:NAME" if it also runs a service, or "machine" for your own
+    ``Machine``. It is "" until a voter has reported the machine, which older voters never do."""
     differs_since: int | None = None
     """The slot at which the listener was first seen to differ from a majority of the voters; None
     if there is no difference. A listener that differs keeps running, but is not ``ready``."""
@@ -255,8 +255,8 @@ class MemoryReads(ABC):
         """Choose up to ``count`` members to try for ``key``, in order.
 
         The first is the result of :meth:`pick`. The rest are for retries, and among them, members
-        that are up come before those that are silent or failing. The result is empty if no member
-        is serving. For example:
+        that are up come before those whose lease has expired (silent) or whose health check fails
+        (failing). The result is empty if no member is serving. For example:
 
             for member in listener.picks("user:42", count=3):
                 print("try", member.address)
@@ -283,9 +283,10 @@ class MemoryReads(ABC):
         a stamp also changes:
 
         - at every change of the ring, while ``member`` is only a fallback for the key's first
-          owner, or is silent or failing;
+          owner, or while its lease has expired or its health check is failing;
         - when the member's address, zone or weight changes, or ``tokens_per_weight`` is set;
-        - when the listener misses changes, and whenever 1,000 members or 200,000 tokens have left.
+        - when the listener misses changes, and whenever 1,000 members or 200,000 ring tokens have
+          left.
 
         The first call may block while it indexes the members that have left recently.
 
@@ -357,10 +358,15 @@ class MemoryReads(ABC):
         )
 
     def route(self, group: str, key: str | bytes) -> Route:
-        """The partition of ``key`` in ``group``, with its owner, address and token, as of slot
-        :attr:`applied`. In a group of names, ``key`` is the name. Without an owner, ``owner`` is
-        None. Raises :class:`NotReadyError` before the listener is ready, and
-        :class:`NoPartitionError` for an unknown group or name."""
+        """Look up which worker in ``group`` handles ``key``, as of slot :attr:`applied`.
+
+        The result has the key's partition, the worker that owns it (``owner``, or None), and that
+        worker's address and fencing token. If the group's partitions have names, ``key`` is the
+        partition's name.
+
+        Raises :class:`NotReadyError` before the listener is ready, and :class:`NoPartitionError`
+        for an unknown group or name.
+        """
         view = self._confirmed_view("who owns a partition")
         found = route_of(view.state.config, group, key)
         if found is None:

@@ -246,8 +246,10 @@ class Client(BaseClient):
         - ``member``, ``address``, ``zone``, ``weight``, ``state``, ``attributes``, ``tokens``: the
           member's id and fields, as for :meth:`join`.
         - ``ttl_ms``: the time to live of the member's lease.
-        - ``on_joined``, ``on_lost``: called with the :class:`Registration` after each join or loss.
-          They may be async. The next join waits until ``on_lost`` has returned.
+        - ``on_joined``, ``on_lost``: called with the :class:`Registration`, and may be async.
+          ``on_joined`` runs after each join. Without ``check`` or ``grace_s``, ``on_lost`` runs
+          when the lease is lost, or when another client removes the member or detaches it from the
+          lease. The next join waits until ``on_lost`` has returned.
         - ``deadline_s``: how long to wait for the first join. If the id is attached to another
           lease, the default is to wait as long as that lease needs to expire.
         - ``check``: a health check. The member is up only while it passes. Pass a URL (``http``,
@@ -256,8 +258,9 @@ class Client(BaseClient):
         - ``check_interval_s``, ``check_timeout_s``, ``check_failures``: how often a check starts,
           how long it may take, and how many failures in a row mark the member as down.
         - ``strict``: once its check has marked the member as down, send it no requests, even if
-          most of its ring is down. Use this for a role, such as a database's primary. It requires
-          ``check``, and cannot be combined with ``grace_s``.
+          most of its ring is down. Use this if requests must not reach a server that fails the
+          check, such as a database that is no longer the primary. It requires ``check``, and cannot
+          be combined with ``grace_s``.
         - ``grace_s``: how long the member stays in the cluster, marked as down, after its process
           has stopped. Without this, the member leaves when the block exits.
 
@@ -267,8 +270,9 @@ class Client(BaseClient):
           the join either.
         - On exit, the block calls :meth:`Registration.unlist`, which marks the member as down and
           waits ``linger_s`` seconds for routers to notice. A cancelled block skips that wait.
-        - A loss means that other members may have served this member's keys, because its lease
-          expired, its check failed, or it was drained. Unresponsive voters do not count as a loss.
+        - ``on_lost`` runs whenever other members may have served this member's keys, because its
+          lease expired, its check failed, or it was drained. It does not run merely because the
+          voters are unresponsive.
         - The member stays down until ``on_lost`` has returned. If ``on_lost`` raises, it is called
           again.
 
@@ -358,8 +362,9 @@ class Client(BaseClient):
     ) -> PrefixWatch:
         """Stream the changes under ``prefix`` from a listener that runs elsewhere.
 
-        The watch connects to the listener's HTTP or etcd port, and does not need a certificate with
-        a particular role. ``async with`` waits until the watch has started. For example:
+        The watch connects to the listener's HTTP or etcd port. If the port uses TLS, the watch
+        presents this client's certificate, which can have any role. ``async with`` waits until the
+        watch has started. For example:
 
             async with client.watch("billing/") as watch:
                 await client.put("billing/rate", "5")
@@ -371,13 +376,14 @@ class Client(BaseClient):
           over between. Defaults to the environment variable TREX_VIA.
         - ``since``: deliver the changes after this slot. None starts from now. 0 always works: if
           the first slots are no longer kept, one :class:`Reset` delivers the whole state.
-        - ``kind``: deliver only changes of this kind: "config" (keys), "member", "lease" or
-          "claim".
+        - ``kind``: deliver only changes of this kind: "config" (keys), "member", "lease" or "claim"
+          (locks and elections).
         - ``progress``: also yield :class:`Progress` whenever the watch has caught up.
         - ``deadline_s``: how long the watch may go without a working port. The default is the
           client's timeout until the watch has started, and a minute after that.
 
-        The deliveries are those of :meth:`Listener.changes`. :class:`PrefixWatch` has the details.
+        The watch yields the same events as :meth:`Listener.changes`. :class:`PrefixWatch` has the
+        details.
 
         Entering or reading the watch raises :class:`Unavailable` after ``deadline_s``,
         :class:`Unauthorized` if the certificate is rejected, and :class:`ConfigError` if none of

@@ -644,7 +644,8 @@ class BaseClient:
         ``prefix``.
 
         The result has one :class:`Claim` for each holder or waiter. It is sorted by name, and then
-        in the order in which the claims are granted. A waiter's ``token`` is 0. For example:
+        in the order in which they get the lock. A holder's ``token`` is its fencing token, and a
+        waiter's is 0. For example:
 
             for claim in await client.locks():
                 print(claim.name, "is held by" if claim.token else "is awaited by", claim.value)
@@ -656,7 +657,8 @@ class BaseClient:
 
         The result has one :class:`Claim` for each, with the ``value`` that was passed to
         :meth:`election`. It is sorted by name. Within an election, the leader comes first, and then
-        the waiting candidates in order, whose ``token`` is 0. For example:
+        the waiting candidates in order. The leader's ``token`` is its fencing token, and a waiting
+        candidate's is 0. For example:
 
             leaders = {claim.name: claim.value for claim in await client.elections() if claim.token}
         """
@@ -710,8 +712,11 @@ class BaseClient:
     # --- anything ---------------------------------------------------------------------------
 
     async def execute(self, command: Command, *, deadline_s: float | None = None) -> Done:
-        """Replicate any command of the metadata service, and return the result. Raises Rejected if
-        the command is rejected, and ``TypeError`` for an argument of the wrong type."""
+        """Send a write that you have built as a command object, and return the result.
+
+        Raises :class:`Rejected` if the command is rejected, and ``TypeError`` for an argument of
+        the wrong type.
+        """
         data = encoded(command, encode_command, decode_command)
         branches = (command.then, command.otherwise) if isinstance(command, Txn) else ((command,),)
         revoked = [_revoked(branch) for branch in branches]

@@ -267,7 +267,9 @@ def _seconds(deadline_s: object) -> float:
 
 
 class Driver:
-    """Commands and queries for the state machine of one cluster. Created by :func:`open_driver`.
+    """A low-level client that sends commands and queries, as bytes, to a cluster's state machine.
+
+    Get one from :func:`open_driver`. Use it if the cluster runs your own :class:`Machine`.
 
     Commands begun one after another are applied in that order, each exactly once. Each call takes
     ``deadline_s`` (seconds; by default the driver's) and raises a :class:`TrexError` when the
@@ -409,11 +411,11 @@ class Driver:
     # --- commands ---------------------------------------------------------------------------
 
     async def submit(self, command: bytes, deadline_s: float | None = None) -> Outcome:
-        """Replicate ``command``. The command is applied once, and the outcome has the ``slot`` and
-        the result (``body``) of that application.
+        """Replicate ``command``, which is applied once. The returned outcome has the command's
+        ``slot``, and its result in ``body``.
 
-        Raises: Unavailable, NoQuorum (surely not proposed), OutcomeUnknown, TooLarge, Failed (the
-        state machine raised), Rejected.
+        Raises: Unavailable, NoQuorum (definitely not proposed), OutcomeUnknown, TooLarge, Failed
+        (the state machine raised), Rejected.
         """
         deadline_s = self._left_s(deadline_s)
         if self._tracer is None:
@@ -624,10 +626,12 @@ class Driver:
     async def changed(
         self, table: str, key: str, version: int, deadline_s: float | None = None
     ) -> int:
-        """Wait until a row's version differs from ``version``, and return the new version. A
-        version is the slot of the row's last write, or 0 if the row is absent. At the deadline,
-        returns ``version``. ``table`` is "config", "member", "lease" or "claim", and ``key`` is
-        text. Waiting costs the voters nothing.
+        """Wait until an item's version differs from ``version``, and return the new version.
+
+        ``table`` is the kind of item: "config" (a key), "member", "lease" or "claim" (a request for
+        a lock or an election). ``key`` is its key or id, as text. A version is the slot of the
+        item's last write, or 0 if the item does not exist. If the wait times out, this returns
+        ``version``. Waiting costs the voters nothing.
 
         Raises: Unavailable, NoQuorum, Rejected (the cluster is at feature level 1).
         """
@@ -980,13 +984,17 @@ async def open_driver(
     session: int = 0,
     next_sequence: int = 1,
 ) -> AsyncIterator[Driver]:
-    """A driver for ``cluster``. The driver connects on first use, and closes when the block ends.
+    """Open a :class:`Driver`, a low-level client that sends commands and queries as bytes.
+
+    Use it if the cluster runs your own :class:`Machine`. It connects on first use, and closes when
+    the ``async with`` block exits.
 
     ``cluster`` and ``credentials`` are as in :func:`trex_paxos.voters.connect`. Raises
     ``ConfigError`` if they cannot be used.
 
-    With ``session``, the driver is pinned to that open session, and the first command gets the
-    number ``next_sequence``. Such a session is not closed at the end.
+    To continue a session that is already open, pass its id as ``session``, and the number of the
+    next command as ``next_sequence``. The driver then uses only that session, and leaves it open
+    when the block exits.
     """
     find = partial(find_cluster, cluster, credentials, ADMIN)
     cluster, folder = await found_on_disk(find, deadline_s)
