@@ -1,7 +1,7 @@
 """The methods that read a listener's state from memory. The asynchronous and the blocking listener
 share them.
 
-Each method takes a consistent view of the state as of one slot, and computes its result from that
+Each read of the state takes a consistent view as of one slot, and computes its result from that
 view in the caller's thread.
 """
 

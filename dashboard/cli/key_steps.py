@@ -1,8 +1,8 @@
 """Finds the running processes that have not yet received the latest step of a key rotation.
 
 Encryption keys are rotated in three steps, and each step must reach the running processes before
-the operator takes the next. ``trex keys`` therefore reports every process that does not have the
-latest step yet, or that could not be checked. The code calls each such case a *gap*.
+the operator takes the next. ``trex keys`` therefore reports each known process that does not have
+the latest step yet, or that could not be checked. The code calls each such case a *gap*.
 """
 
 from __future__ import annotations

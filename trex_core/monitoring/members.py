@@ -6,11 +6,13 @@ The rules below use these words:
 - A member *serves* if requests may be routed to it. Its *holder* is the process that renews its
   lease.
 - A member with a grace period is *silent* if it is down only because its holder's lease has ended.
-  A member is *failing* if it fails its health check.
+  A member without one is deleted then, which also counts as falling silent. A member is *failing*
+  if its health check has taken it down, but does not keep it stopped (see T7).
 - A member is *well* if it is up or on standby, and *set aside* if an operator has drained it or set
   it down.
-- After a restore from a backup, a member is *missed* if it was serving at the time of the backup,
-  and has neither come back nor been set aside.
+- After a restore from a backup, a member with a health check or a grace period is *missed* if it
+  was serving at the time of the backup. That ends when it comes back or is set aside, or when any
+  member of its ring comes up.
 - A trouble that is *only worth knowing* is reported as information, not as a fault.
 
 - T1. No member of a ring serves, although one should. A ring whose members were all stopped or

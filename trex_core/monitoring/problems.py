@@ -3,8 +3,8 @@ date, has lasted long enough to be reported as a problem. The process's listener
 problems in its reports.
 
 A report identifies the work by its *table* in the agent's TOML configuration, such as
-``[files.NAME]``. Time is *confirmed* while the voters keep confirming that the listener's state is
-up to date. A problem *counts* when it is included in the reports.
+``[files.NAME]``, if the work belongs to one. Time is *confirmed* while the voters keep confirming
+that the listener's state is up to date. A problem *counts* when it is included in the reports.
 
 - AP1. A problem counts once it has lasted for COUNTS_MS.
 - AP2. Only time that the voters have confirmed counts. Without them, nothing can be up to date.

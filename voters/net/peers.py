@@ -1,5 +1,5 @@
-"""Carries a voter's messages to and from the other voters, and gives the voter one interface to all
-of its sockets except those for clients.
+"""Carries a voter's messages to and from the other voters, and is the voter's entry point to its
+TLS links and to the stream.
 
 Traffic takes five paths. All are non-blocking, and none needs an ``await`` for each datagram. The
 code says *sealed* for encrypted and authenticated.

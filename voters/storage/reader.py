@@ -1,9 +1,9 @@
 """Reads committed slots from a voter's journal and snapshot files, even while the voter is running.
 
-The reader keeps no values in memory. To find a slot, it replays the journal (``state.replay``) from
-an earlier starting point, called a *base*. A base consists of a committed slot, the chain at that
-slot, and a position in the journal (a segment and an offset). The values of all later slots are
-stored at or after that position.
+The reader does not find a slot by keeping values in memory. Instead, it replays the journal
+(``state.replay``) from an earlier starting point, called a *base*. A base consists of a committed
+slot, the chain at that slot, and a position in the journal (a segment and an offset). The values of
+all later slots are stored at or after that position.
 
 Segment headers and snapshots provide bases, and the reader records more as it reads, BASE_SLOTS
 slots apart. A :class:`Cursor` does the replaying, which also verifies the hash chain of everything

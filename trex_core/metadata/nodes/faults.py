@@ -1,10 +1,11 @@
 """Takes a data store's node out of service when it is still running but does not work (rule ST14 in
 ``__init__``).
 
-Whoever notices the fault writes a *report* to a configuration key. A node that has all acknowledged
-writes may be answering reads by itself, relying only on its lease. Other processes must not mark
-such a node as down, so the node has to read the report and step down voluntarily. They may mark a
-node as down only if it answers no such reads.
+The fault is recorded in a configuration key, as a *report*. (An unconfirmed complaint is not a
+report: see ``words``.) A node that has all acknowledged writes may be answering reads by itself,
+relying only on its lease. Other processes must not mark such a node as down, so the node has to
+read the report and step down voluntarily. They may mark a node as down only if it answers no such
+reads.
 
 The report outlasts the node's lease, and puts the node *on probation* under later leases. A node on
 probation never relies on its lease alone to answer a read. If it fails again, others can therefore
