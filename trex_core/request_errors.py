@@ -199,8 +199,8 @@ class NotGranted(TrexError, TimeoutError):
 
 
 class Behind(TrexError, TimeoutError):
-    """A wait timed out before some members had applied the slot that you waited for, or had copied
-    the data that a change of the ring moves to them. ``members`` has their ids."""
+    """A wait timed out before some members had done what you waited for, such as applying a slot or
+    copying their ranges of the ring. ``members`` has their ids."""
 
     retry_safe = True
 
@@ -214,12 +214,12 @@ class OutcomeUnknown(TrexError):
 
     If you repeat the command, it could be applied twice. Instead, pass this error to the
     ``resolve`` method of the object that raised it (a :class:`Client`, or a :class:`Driver` if you
-    run your own state machine). That method waits for the result.
+    run your own state machine). That method waits for the result. For a call to a service, use
+    :func:`resolve_call`.
 
-    ``resolve`` identifies the command by the error's ``token`` attribute, which is lost if you
-    pickle the error. For a pickled copy, or an error from an engine, read the state to find out
-    what happened. After an administrative request, such as ``raise_level``, check the voters'
-    status instead.
+    ``resolve`` does not work for an error from an engine, or for a pickled copy, which has lost the
+    ``token`` that identifies the command. Read the state to find out what happened. Nor does it
+    work for an administrative request, such as ``raise_level``. Check the voters' status instead.
 
     ``summary`` is the message without its advice for programmers.
     """
