@@ -109,7 +109,7 @@ def test_sizes_are_read(given, limits):
 @pytest.mark.parametrize("option", ["history", "memory"])
 @pytest.mark.parametrize("text", ["", "GiB", "-1GiB", "2G", "2GiBs", "1e9B", "1.5", "100KiB", -1])
 def test_what_is_no_size_is_refused(option, text):
-    with pytest.raises(ConfigError, match=f"{option} is .* at least"):
+    with pytest.raises(ConfigError, match=f"{option} must be .* at least"):
         store_limits(ListenerOptions(**{option: text}))
 
 

@@ -226,7 +226,7 @@ def test_an_archive_understands_a_voter_that_began_before_it_was_installed():
     told = ArchiveSettings(("17",), {2: (("here", 4),)})
     assert decode_settings(told.encode()) == told
     assert decode_settings(b'["17"]\n') == ArchiveSettings(("17",))
-    with pytest.raises(ConfigError, match="something else"):
+    with pytest.raises(ConfigError, match="cannot decode the settings"):
         decode_settings(b'{"archives": 7}')
 
 
