@@ -45,11 +45,13 @@ def why_not() -> str:
     return hosts.why_not()
 
 
-def wheelhouse() -> Path:
-    """A folder with the tested wheels of all dependencies. It is kept for the next run."""
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+def wheelhouse(source: Path = ROOT) -> Path:
+    """A folder with the tested wheels of the dependencies of ``source``, kept for the next run."""
+    project = tomllib.loads((source / "pyproject.toml").read_text())
     needed = project["project"]["dependencies"] + project["build-system"]["requires"]
-    needed += re.findall(r"^\S+==\S+", (ROOT / "deploy/constraints.txt").read_text(), re.MULTILINE)
+    needed += re.findall(
+        r"^\S+==\S+", (source / "deploy/constraints.txt").read_text(), re.MULTILINE
+    )
     python = subprocess.check_output([PYTHON, "--version"])
     folder = (
         ROOT / "build" / f"wheels-{hashlib.sha256(repr((python, needed)).encode()).hexdigest()[:8]}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.runbooks.operating import blocks_in, section
-from tests.machines.debian import OWN, Machines, open_machines, why_not
+from tests.machines.debian import OWN, Machines, open_machines, wheelhouse, why_not
 from tests.readme import README, blocks
 from tests.waiting import until
 
@@ -160,6 +161,7 @@ def installed(
     servers = (*(f"trex{number}" for number in range(1, voters + 1)), "app1", *spare)
     with open_machines(place, servers) as machines:
         if release is not None:
+            shutil.copytree(wheelhouse(release), machines.shared / "wheels", dirs_exist_ok=True)
             copy = release.rename(machines.shared / "release")
             machines.commit(copy)
             script = f"URL=file:///run/shared/release\n{script}"
