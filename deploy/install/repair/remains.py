@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -91,6 +92,14 @@ def objections(remains: Remains, backup: trex.Snapshot | None) -> list[str]:
     return reasons
 
 
+def objections_to_backup(cluster: ClusterFile, backup: trex.Snapshot) -> list[str]:
+    """Why ``backup`` should not be restored, although no voter has newer data."""
+    with tempfile.TemporaryDirectory(dir=files.HOME) as directory:
+        if any(each.slot > backup.slot for each in _hourly_backup(cluster, Path(directory))):
+            return ["There is an hourly backup that is newer than this one. Run fetch_backup."]
+    return []
+
+
 def _slot_of(snapshot: str) -> int:
     return int(PurePosixPath(snapshot).stem)
 
@@ -101,12 +110,16 @@ def _newest_snapshot_slot(remains: Remains) -> int:
     return max((slot for slot in slots if slot % on_server.LIFE_SLOTS), default=0)
 
 
-def highest_snapshot_slot(remains: Remains, draft: ClusterFile) -> int:
-    """The highest slot of any snapshot on the machines that ``draft`` keeps, and so trusts."""
+def highest_known_slot(remains: Remains, draft: ClusterFile) -> int:
+    """The highest slot that the operator has named, or that a snapshot has on the machines that
+    ``draft`` keeps, and so trusts."""
+    named = os.environ.get("TREX_INIT_AFTER_SLOT") or "0"
+    if not named.isdecimal():
+        raise RepairError(f"TREX_INIT_AFTER_SLOT must be a slot number, not {named!r}.")
     hosts = {each.host for each in draft.voters.values()}
     voters = remains.cluster.voters
     kept = (journal for number, journal in remains.journals.items() if voters[number].host in hosts)
-    return max((_slot_of(path) for journal in kept for path in journal.snapshots), default=0)
+    return max([int(named), *(_slot_of(path) for journal in kept for path in journal.snapshots)])
 
 
 @contextmanager

@@ -391,12 +391,25 @@ def check_a_machine_is_replaced_halfway_through_a_restore(operator):
     assert "flat" in operator.on("app1", SQL)
 
 
+def check_an_outdated_backup_is_refused_and_the_operators_slot_counts(operator):
+    operator.do(FETCH)
+    operator.put("shape", "oval")
+    back_up(operator)
+    for voter, host in (THREE | {3: "trex6"}).items():
+        operator.lose_disk(voter, host)
+    operator.refused(RESTORE, "an hourly backup that is newer")
+    operator.do(f"export TREX_INIT_AFTER_SLOT={100 * LIFE_SLOTS}\n{FETCH}{RESTORE}")
+    assert operator.data()["shape"] == "oval"
+    assert operator.put("shape", "long") > 100 * LIFE_SLOTS
+
+
 @pytest.mark.full
 def test_a_recovery_finds_the_newest_data_and_survives_the_loss_of_another_machine(tmp_path):
     with installed(tmp_path, 3, spare=("trex6",)) as operator:
         check_a_newer_snapshot_is_added_to_a_stale_survivor(operator)
         check_a_newer_backup_is_added_to_a_stale_survivor(operator)
         check_a_machine_is_replaced_halfway_through_a_restore(operator)
+        check_an_outdated_backup_is_refused_and_the_operators_slot_counts(operator)
 
 
 def check_another_name_for_a_voters_machine_is_refused(operator):
