@@ -139,7 +139,7 @@ def test_a_set_of_backups_is_whole_or_reported_and_replaces_nothing(pair, tmp_pa
     for code, text, *words in (
         (1, "not empty", "set"),
         (3, "cannot be made", said.rows[0]["file"]),
-        (2, "pass --config", "-"),
+        (2, "with --config instead", "-"),
         (1, "may lack buckets", "half", *named(pair[0])),
     ):
         refused = trex("snapshot", "save", *words)

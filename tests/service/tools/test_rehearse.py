@@ -160,7 +160,7 @@ def test_what_a_voter_would_refuse_is_no_success(shop):
     unwritable = HOOK.replace("old.rename", "old.attributes['owner'] = open #")
     for service, words in {
         shop(): "is at level 2",
-        shop(more="    level_known = 2\n    service_name = 'Other'"): "not of",
+        shop(more="    level_known = 2\n    service_name = 'Other'"): "not to the service Other",
         shop(more="import missing"): "No module named 'missing'",
         shop(("user: str", "owner: str"), more=f"{unwritable}\n    level_known = 2"): "",
     }.items():
