@@ -217,11 +217,15 @@ class OutcomeUnknown(TrexError):
     run your own state machine). That method waits for the result. For a call to a service, use
     :func:`resolve_call`.
 
-    ``resolve`` does not work for an error from an engine, or for a pickled copy, which has lost the
-    ``token`` that identifies the command. Read the state to find out what happened. Nor does it
-    work for an administrative request, such as ``raise_level``. Check the voters' status instead.
+    You cannot use ``resolve`` in these cases:
 
-    ``summary`` is the message without its advice for programmers.
+    - An engine raised the error. Read the state to find out what happened.
+    - The error was pickled, and so has lost the ``token`` that identifies the command. Read the
+      state in this case too.
+    - The request was administrative, such as ``raise_level``. Check the voters' status.
+
+    The error's message says what happened, and may then advise the programmer what to do. The
+    attribute ``summary`` holds only the first part, which you can show to your own users.
     """
 
     def __init__(self, summary: str, token: Any, advice: str = "") -> None:  # noqa: ANN401 - a driver's Ticket

@@ -1,8 +1,10 @@
-"""Warns when ``--client-ca`` may override a trust rule for an external certificate authority.
+"""Warns when a listener's ``--client-ca`` option may give callers more permissions than intended.
 
-A trust rule can limit what that CA's certificates may do. But without ``--users``, ``--client-ca``
-gives every certificate that it accepts all the permissions of the listener's write credentials,
-even a certificate that a rule limits.
+A *trust rule* (``trex cert trust``) accepts the certificates of an external certificate authority
+(CA), and can limit their permissions. ``--client-ca`` is a second way to accept certificates.
+Unless the listener also has ``--users``, a caller who is accepted in this second way gets all the
+permissions of the listener's write credentials. So if a rule and ``--client-ca`` both cover a
+certificate, the rule's limits have no effect on this listener.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Health reports (*vitals*) of voters and listeners, and the readiness checks based on them.
 
-A node sends vitals to the process that serves the node's metrics and health endpoints. Durations in
-a report are measured when the report is made, so the checks add the report's age.
+Each voter or listener sends its vitals to a helper process, which serves the metrics and health
+endpoints. A report is already a little old when the helper checks it. For example, a voter may have
+reported 1 s ago that it last had a quorum 2 s earlier. The check adds the two, and uses 3 s.
 """
 
 from __future__ import annotations

@@ -247,9 +247,7 @@ class Client(BaseClient):
           member's id and fields, as for :meth:`join`.
         - ``ttl_ms``: the time to live of the member's lease.
         - ``on_joined``, ``on_lost``: called with the :class:`Registration`, and may be async.
-          ``on_joined`` runs after each join. Without ``check`` or ``grace_s``, ``on_lost`` runs
-          when the lease is lost, or when another client removes the member or detaches it from the
-          lease. The next join waits until ``on_lost`` has returned.
+          ``on_joined`` runs after each join. ``on_lost`` is described below.
         - ``deadline_s``: how long to wait for the first join. If the id is attached to another
           lease, the default is to wait as long as that lease needs to expire.
         - ``check``: a health check. The member is up only while it passes. Pass a URL (``http``,
@@ -264,17 +262,22 @@ class Client(BaseClient):
         - ``grace_s``: how long the member stays in the cluster, marked as down, after its process
           has stopped. Without this, the member leaves when the block exits.
 
-        With ``check`` or ``grace_s``, the behaviour differs:
+        Passing ``check`` or ``grace_s`` changes how the block starts and exits:
 
         - The block starts without waiting for the check. With ``wait=False``, it does not wait for
           the join either.
         - On exit, the block calls :meth:`Registration.unlist`, which marks the member as down and
           waits ``linger_s`` seconds for routers to notice. A cancelled block skips that wait.
-        - ``on_lost`` runs whenever other members may have served this member's keys, because its
-          lease expired, its check failed, or it was drained. It does not run merely because the
-          voters are unresponsive.
-        - The member stays down until ``on_lost`` has returned. If ``on_lost`` raises, it is called
-          again.
+
+        The same two options decide when ``on_lost`` runs:
+
+        - If you pass neither, ``on_lost`` runs when the lease is lost. It also runs when another
+          client removes the member, or detaches the member from the lease. The next join waits
+          until ``on_lost`` has returned.
+        - If you pass either, ``on_lost`` runs whenever other members may have served this member's
+          keys: after the lease expired, the check failed, or the member was drained. Unresponsive
+          voters alone do not trigger it. The member stays down until ``on_lost`` has returned. If
+          ``on_lost`` raises, it is called again.
 
         Raises :class:`Rejected` with the reason ``exists`` if the id stays taken, and
         ``ValueError`` if ``ttl_ms`` is too short or the options conflict.

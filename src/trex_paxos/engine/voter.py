@@ -552,15 +552,16 @@ async def open_engine(
             async with open_engine(Counter(), storage, network) as voter:
                 assert await voter.submit(b"42", deadline_s=10) == b"42"
 
-    - ``machine``: a new instance of your :class:`Machine`, such as the ``Counter`` shown there.
+    - ``machine``: a new instance of your state machine. The documentation of :class:`Machine`
+      defines the ``Counter`` that this example uses.
     - ``storage``: this voter's storage, which :func:`format_storage` has prepared.
     - ``voter``: if set, the id of the voter that the storage must belong to.
     - ``tick_s``: the length of a tick, in seconds. An unresponsive leader is replaced after 50 to
       75 ticks. Increase it on all voters if a round trip, a disk sync or a call to the machine can
       take 20 ticks.
     - ``append_in_loop``: append to the storage from the event loop itself, for as long as appends
-      take under 5 ms. This saves a thread switch, but a hung disk then freezes the loop. Replacing
-      the storage's records always uses a thread.
+      take under 5 ms. This saves a thread switch, but a hung disk then freezes the loop. The option
+      affects only the storage's ``append`` method: its ``replace`` method always runs in a thread.
     - ``strict_replay``: raise :class:`EngineStorageError` at startup, instead of only warning, if a
       replayed command gives a different result than before. The check compares checksums of the
       results, so it cannot cover commands that were stored by version 0.9.0 or older.

@@ -5,6 +5,12 @@ equal stamps therefore prove that no other member was picked in between, even if
 different listeners. The current state alone cannot prove that, because it has no trace of a member
 that joined, took over the key and left again.
 
+Each listener therefore remembers the ring's recent changes. The rules below call this record the
+*memory*. When the memory *ends*, the listener discards the record and starts a new one. A *token*
+is a position on the ring, and a *former member* is one whose tokens have been removed. A member
+*stands in* when it is picked as a fallback for the key's first owner. A member is *suspect* when
+its lease has expired or its health check is failing.
+
 - CS1. A stamp is not before the oldest slot that is remembered. A snapshot, a new number of tokens
   and too many former members each end the memory.
 - CS2. For a member that stands in or is suspect, the stamp is the last change of the ring, because

@@ -1,5 +1,8 @@
-"""Caches the slow computations about a ring, such as each member's ranges. The results are valid
-until a member's *place* changes (see ``rings.places``)."""
+"""Caches results that are slow to compute from a hash ring, such as the key ranges of each member.
+
+The results depend on where the members are on the ring, not on their health. They must be computed
+again when the ring gains or loses a member, or when a member's zone, weight or tokens change.
+"""
 
 from __future__ import annotations
 

@@ -1,20 +1,22 @@
 """Checks whether members of a ring can safely be stopped now, for ``trex ring may-stop``.
 
-In the data store add-on, the other owners of a storage node's keys must be able to serve them while
-it is stopped. The cluster's state cannot prove that: a node that has just died, or whose disk has
-just failed, still counts as in sync until its lease expires. So those owners must show that they
-work. One transaction asks them, and each responds with one write. No other node is asked or writes
-anything.
+In the data store add-on, each key is stored on several nodes, called the key's *owners*. A node may
+stop only if the other owners can serve its keys. The cluster's state cannot prove that they can,
+because a node that has just died or lost its disk counts as in sync until its lease expires.
 
-An owner does not count if it has been reported as faulty, or if an operator is keeping it down with
-``trex ring hold-out``. The others have RUNNING_S seconds to respond. The response depends on the
-kind of node, and on whether it has a *label*, which is a string that is stored with its data to
-identify the disk:
+This module therefore tests the other owners. It writes a request key for each of them, and allows
+RUNNING_S seconds for a response. Other nodes are not involved. An owner is never relied on if a
+writer has reported it as faulty, or if an operator has run ``trex ring hold-out`` on it.
 
-- A node with a label must return the right label from its ``load_label`` callback.
-- A node that uses the HTTP API must send its next request for work, with the right label if it has
-  one. A copy or a deletion in progress delays that request.
-- A Python node that uses ``has_data`` must apply a new slot, which proves nothing about its disk.
+Most nodes store a *label* with their data, which is a string that identifies the disk. What counts
+as a response depends on the kind of node:
+
+- A Python node with a label checks that ``load_label`` still returns the right label, and then
+  writes a response key.
+- An HTTP node responds by sending its next request for work. If the node has a label, the request
+  must contain that label. A node that is copying or deleting data sends the request late.
+- A Python node without a label (one opened with ``has_data``) only has to apply a new slot. This
+  shows that the node is running, but not that its disk works.
 """
 
 from __future__ import annotations
