@@ -133,7 +133,7 @@ def test_the_command_in_the_error_mends_the_permission(place, case):
 def test_root_is_told_to_act_as_the_owner_of_credentials(place):
     works, output = attempt(CLIENT, place, user="root")
     assert not works and "chown" not in output
-    prefix = re.findall("behind `(.*?)`", output)[0]
+    prefix = re.findall("with the prefix `(.*?)`", output)[0]
     copy = "cp -r cluster/credentials/admin mine && TREX_CREDENTIALS=mine"
     for way in (prefix, copy):
         works, output = attempt(f"{way} {CLIENT}", place, user="root")
