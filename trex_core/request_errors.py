@@ -200,7 +200,11 @@ class NotGranted(TrexError, TimeoutError):
 
 class Behind(TrexError, TimeoutError):
     """A wait timed out before some members had done what you waited for, such as applying a slot or
-    copying their ranges of the ring. ``members`` has their ids."""
+    copying their ranges of the ring. ``members`` has their ids.
+
+    For partitions, ``members`` has the name of the worker that is being drained, or the names of
+    the partitions whose functions did not stop.
+    """
 
     retry_safe = True
 

@@ -1,7 +1,7 @@
 """Health reports (*vitals*) of voters and listeners, and the readiness checks based on them.
 
-Each voter or listener sends its vitals to a helper process, which serves the metrics and health
-endpoints. A report is already a little old when the helper checks it. For example, a voter may have
+A voter or listener gives its vitals to the process that serves its metrics and health endpoints.
+A report is already a little old when that process checks it. For example, a voter may have
 reported 1 s ago that it last had a quorum 2 s earlier. The check adds the two, and uses 3 s.
 """
 

@@ -9,7 +9,7 @@ Each listener therefore remembers the ring's recent changes. The rules below cal
 *memory*. When the memory *ends*, the listener discards the record and starts a new one. A *token*
 is a position on the ring, and a *former member* is one whose tokens have been removed. A member
 *stands in* when it is picked as a fallback for the key's first owner. A member is *suspect* when
-its lease has expired or its health check is failing.
+it is down only because its lease has expired or its health check is failing.
 
 - CS1. A stamp is not before the oldest slot that is remembered. A snapshot, a new number of tokens
   and too many former members each end the memory.

@@ -1,7 +1,8 @@
 """Caches results that are slow to compute from a hash ring, such as the key ranges of each member.
 
 The results depend on where the members are on the ring, not on their health. They must be computed
-again when the ring gains or loses a member, or when a member's zone, weight or tokens change.
+again when the ring gains or loses a member, when a member's zone, weight or tokens change, or when
+the ring's settings change.
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@ stop only if the other owners can serve its keys. The cluster's state cannot pro
 because a node that has just died or lost its disk counts as in sync until its lease expires.
 
 This module therefore tests the other owners. It writes a request key for each of them, and allows
-RUNNING_S seconds for a response. Other nodes are not involved. An owner is never relied on if a
-writer has reported it as faulty, or if an operator has run ``trex ring hold-out`` on it.
+RUNNING_S seconds for a response. Other nodes are not involved. An owner is not relied on while it
+is reported as faulty, or while an operator is keeping it down with ``trex ring hold-out``.
 
 Most nodes store a *label* with their data, which is a string that identifies the disk. What counts
 as a response depends on the kind of node:
