@@ -3,9 +3,9 @@
 The rewrite does not change which values a schema allows.
 
 The document may include the schemas of a service (a user's replicated class), which come from the
-voters. The listener rewrites these too, in one pass over the whole document. This is because the
-voters may run an older version, and because the titles of their schemas must not clash with the
-titles of the listener's own.
+voters. The listener rewrites these schemas itself, because the voters may run an older version. It
+rewrites the whole document in one pass, so that the titles of the service's schemas cannot clash
+with the titles of its own.
 """
 
 from __future__ import annotations

@@ -12,15 +12,17 @@ The store guarantees:
    is a bug, and raises an exception.
 3. A restart needs no other node: :meth:`Store.load` returns the state as of the last stored slot.
 4. Skipping ahead to a snapshot (:meth:`Store.reset`) is also one transaction. The skipped slots are
-   then missing from ``commits`` and ``history``. ``backfill`` adds them in order
-   (:meth:`Store.fill`), and later slots are added to these tables only after that. So the two
-   tables are complete from ``listener.history_from_slot`` onwards. If there is no backfill, or the
-   voters' log no longer goes back far enough, the tables keep their rows and continue after a gap,
-   which is recorded (see the module ``history``). The table ``voters`` may be missing the voters
-   from that gap.
+   missing from the tables ``commits`` and ``history`` until the module ``backfill`` has fetched
+   them and added them in order (:meth:`Store.fill`). Newer slots are not added to these two tables
+   until then, so the tables have no holes from ``listener.history_from_slot`` onwards. The skipped
+   slots stay missing if no backfill runs, or if the voters' log no longer has them. In that case,
+   the tables keep their old rows and continue with newer slots, and the store records the gap (see
+   the module ``history``). The table ``voters`` may then omit servers that were voters during the
+   gap.
 5. A disk that is full, read-only or unavailable does not stop the listener. It continues in memory,
    the stored data can still be read, and ``writer`` resumes when the disk accepts data again.
-6. A running listener's store is only a copy, so ``file`` moves a corrupt store aside.
+6. If a running listener's store is corrupt, the module ``file`` moves it aside. This is safe
+   because the store is only a copy of the cluster's data.
 7. Rows of history are deleted only to enforce the history limit, or to make room for new rows
    (``space``).
 """

@@ -6,11 +6,11 @@ Where other listeners would refuse to start, or would stop, this listener contin
 
 - A store from the same cluster is used even if another listener created it. Its ``listener`` table
   keeps the original name.
-- A store from another cluster is never read. Until the listener has reached its voters, the store
-  is treated like a disk that rejects writes, because only the voters can show that the cluster file
-  is right and the store is wrong. The store is then renamed. It is never deleted, because its
-  history may be an audit trail.
-- A store that fails permanently is treated like a disk that rejects writes from then on.
+- A store from another cluster is never read. At first, the listener leaves that store in place and
+  follows the log only in memory, as it would with a full disk. It renames the store once it has
+  reached its voters, because only they can show that the cluster file is right and the store is
+  wrong. The store is never deleted, because its history may be an audit trail.
+- If the store fails permanently, the listener follows the log only in memory from then on.
 """
 
 from __future__ import annotations

@@ -255,10 +255,10 @@ class Client(BaseClient):
           value other than None.
         - ``check_interval_s``, ``check_timeout_s``, ``check_failures``: how often a check starts,
           how long it may take, and how many failures in a row mark the member as down.
-        - ``strict``: once its check has marked the member as down, send it no requests, even if
-          most of its ring is down. Use this if requests must not reach a server that fails the
-          check, such as a database that is no longer the primary. It requires ``check``, and cannot
-          be combined with ``grace_s``.
+        - ``strict``: normally, a member that fails its check may still get requests if most of its
+          ring is down. A strict member gets none once its check has marked it as down. Use this if
+          requests must not reach a server that fails the check, such as a database that is no
+          longer the primary. It requires ``check``, and cannot be combined with ``grace_s``.
         - ``grace_s``: how long the member stays in the cluster, marked as down, after its process
           has stopped. Without this, the member leaves when the block exits.
 
@@ -274,10 +274,11 @@ class Client(BaseClient):
         - If you pass neither, ``on_lost`` runs when the lease is lost. It also runs when another
           client removes the member, or detaches the member from the lease. The next join waits
           until ``on_lost`` has returned.
-        - If you pass either, ``on_lost`` runs whenever other members may have served this member's
-          keys: after the lease expired, the check failed, or the member was drained. Unresponsive
-          voters alone do not trigger it. The member stays down until ``on_lost`` has returned. If
-          ``on_lost`` raises, it is called again.
+        - If you pass either, ``on_lost`` runs whenever requests that belong to this member may have
+          been routed to other members, which could make its cache stale. That happens when the
+          lease expires, the check fails, or the member is drained. Unresponsive voters alone do not
+          trigger ``on_lost``. The member stays down until ``on_lost`` has returned. If ``on_lost``
+          raises, it is called again.
 
         Raises :class:`Rejected` with the reason ``exists`` if the id stays taken, and
         ``ValueError`` if ``ttl_ms`` is too short or the options conflict.
@@ -478,9 +479,9 @@ async def connect(
       response. Further calls wait their turn.
 
     Raises :class:`ConfigError` if the cluster file or the credentials cannot be used. Opening
-    succeeds even if the cluster is down: you find out at the first call. The same goes for a
-    cluster that runs your own :class:`Machine`, where all but the administrative calls raise
-    :class:`Rejected`.
+    succeeds even if the cluster is down: you find out at the first call. Opening also succeeds if
+    the cluster runs your own :class:`Machine`, but all calls except the administrative ones then
+    raise :class:`Rejected`.
     """
     find = partial(find_cluster, cluster, credentials, ADMIN)
     cluster, folder = await found_on_disk(find, deadline_s)

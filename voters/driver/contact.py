@@ -1,4 +1,5 @@
-"""Tracks whether a driver can reach the cluster, and chooses the error for an unanswered call."""
+"""Tracks whether the low-level client (:class:`Driver`) can reach the cluster, and chooses the
+error to raise when a call gets no response."""
 
 from __future__ import annotations
 

@@ -10,9 +10,10 @@ each voter one TLS handshake. If the client loses the leader but a follower stil
 client also tries to reach the leader through that follower (``relayed``). ``fleet`` has the rules
 that let thousands of clients search without new handshakes.
 
-An idle client normally costs the voters nothing. But once the program has read the client's
-connection state, the client stays connected to the leader even with nothing to send, and checks
-every ``look_s`` seconds that this voter still leads.
+An idle client normally costs the voters nothing. But a program can read ``client.state`` to find
+out whether the leader is responding, and that value has to stay up to date. So after the first such
+read, the client stays connected to the leader even with nothing to send, and checks every
+``look_s`` seconds that this voter still leads.
 
 The client also asks for a status periodically, and after a connection has closed. Each status lists
 the voters, so the client keeps track of them even if all are replaced one after another.

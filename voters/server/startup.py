@@ -323,8 +323,9 @@ async def open_voter(
       ``trex_paxos.service``).
     - ``machine``: your own deterministic :class:`Machine`, to replicate instead of the built-in
       one. The cluster then has no keys, members, leases or locks. To start a new cluster with
-      initial data, pass every voter a machine that already holds identical data. Do so at every
-      startup until the voters have logged ``voter.snapshot.written``.
+      initial data, load the same data into each voter's machine before you pass it. Load the data
+      again at every startup, until the voters have saved it in a snapshot. They log
+      ``voter.snapshot.written`` when they have done so.
     - ``credentials``: the directory that holds this voter's certificate and keys. Defaults to
       TREX_CREDENTIALS, or else to ``credentials/voter-N`` next to the cluster file.
     - ``web``: where to serve metrics and health checks, overriding the cluster file.
@@ -353,8 +354,9 @@ async def open_voter(
     - :class:`JournalError` if the journal is missing, in use or corrupt, or belongs to another
       voter or cluster.
     - :class:`StartError` if a port is in use, if replayed results differ, or if the cluster runs a
-      different state machine. In the last case, the message says which machine is needed. With a
-      new disk, that error comes only once the other voters have said which machine they run.
+      different state machine. In the last case, the message says which machine is needed. A voter
+      with a new disk cannot detect this case until the other voters have told it which machine they
+      run.
     - :class:`VoterFailedError` if the voter has to stop itself, which cancels the block. It is also
       raised on exit if the final snapshot has failed, although no data is lost then.
     """

@@ -2,14 +2,15 @@
 ``__init__``).
 
 The fault is recorded in a configuration key, as a *report*. (An unconfirmed complaint is not a
-report: see ``words``.) A node that has all acknowledged writes may be answering reads by itself,
-relying only on its lease. Other processes must not mark such a node as down, so the node has to
-read the report and step down voluntarily. They may mark a node as down only if it answers no such
-reads.
+report. The module ``words`` handles those complaints.) A node that has all acknowledged writes may
+be answering reads by itself, relying only on its lease. Other processes must not mark such a node
+as down, so the node has to read the report and step down voluntarily. They may mark a node as down
+only if it cannot be answering reads in this way.
 
-The report outlasts the node's lease, and puts the node *on probation* under later leases. A node on
-probation never relies on its lease alone to answer a read. If it fails again, others can therefore
-mark it as down, and writes do not have to wait for its lease to end.
+The report remains after the node's lease has ended. If the node returns with a new lease while the
+report exists, the node is *on probation*. A node on probation never relies on its lease alone to
+answer a read. If it fails again, others can therefore mark it as down, and writes do not have to
+wait for its lease to end.
 """
 
 from __future__ import annotations

@@ -4,17 +4,19 @@ In the data store add-on, each key is stored on several nodes, called the key's 
 stop only if the other owners can serve its keys. The cluster's state cannot prove that they can,
 because a node that has just died or lost its disk counts as in sync until its lease expires.
 
-This module therefore tests the other owners. It writes a request key for each of them, and allows
-RUNNING_S seconds for a response. Other nodes are not involved. An owner is not relied on while it
-is reported as faulty, or while an operator is keeping it down with ``trex ring hold-out``.
+This module therefore tests the other owners. For each of them, it writes a configuration key that
+asks the owner to show that it works (``notes.asked_key``), and allows RUNNING_S seconds for a
+response. Other nodes are not involved. An owner is not relied on while it is reported as faulty, or
+while an operator is keeping it down with ``trex ring hold-out``.
 
 Most nodes store a *label* with their data, which is a string that identifies the disk. What counts
 as a response depends on the kind of node:
 
 - A Python node with a label checks that ``load_label`` still returns the right label, and then
-  writes a response key.
-- An HTTP node responds by sending its next request for work. If the node has a label, the request
-  must contain that label. A node that is copying or deleting data sends the request late.
+  writes its response to another configuration key (``notes.shown_key``).
+- An HTTP node keeps polling its listener for work to do, and its next such request counts as the
+  response. If the node has a label, the request must contain that label. A node that is copying or
+  deleting data sends the request late.
 - A Python node without a label (one opened with ``has_data``) only has to apply a new slot. This
   shows that the node is running, but not that its disk works.
 """
