@@ -1,8 +1,9 @@
 """Checks whether ``trex members drain`` would leave a ring without enough working members.
 
-A drain *harms* a ring if it takes out the last member that is up, or makes the ring fail open
-(route to unhealthy members too). The command can either report that afterwards, or use a
-transaction that drains the members only if no ring is harmed.
+A drain *harms* a ring if it takes out the ring's last member that is up, or makes the ring fail
+open (route to unhealthy members too). By default, the command drains the members and then reports
+any harm. With ``--fail-on-warning``, it uses a transaction that drains them only if no ring is
+harmed.
 """
 
 from __future__ import annotations

@@ -1,13 +1,15 @@
 """Predicts whether changing a trust rule could lock out working machines or reduce their
 permissions.
 
-A trust rule accepts certificates from an external CA, and its *holders* are the machines that use
-such certificates. The voters report which CAs each rule's holders use, but not the holders' names.
-So narrowing a rule's pattern or permissions counts as a risk as soon as the rule has any holder.
+A trust rule accepts certificates from an external CA. The machines that use those certificates are
+the rule's *holders*. The voters report which CAs the holders use, but not the holders' names, so
+this module cannot tell which machines a change would affect. It therefore treats any narrowing of a
+rule's pattern or permissions as a risk, if the rule has at least one holder.
 
 A machine counts as using a CA until it presents a renewed certificate, its certificate expires, or
 no leader has seen it for a day. Listeners present their certificates to the leader every hour.
-Clients of a listener's ports never do, so they are not counted.
+Clients that connect to a listener's ports never present theirs to the leader, so they are not
+counted.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Changes many configuration keys in one command, by showing a diff and then writing the keys."""
+"""Shows a diff and then applies it, for the ``trex config`` commands that change many keys."""
 
 from __future__ import annotations
 

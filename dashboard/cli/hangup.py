@@ -3,8 +3,8 @@
 Operators and log rotation tools send SIGHUP to request a reload, but by default it kills the
 process. systemd treats that as a clean exit, so it would not restart the command.
 
-``trex watch`` and ``trex status --watch`` exit on SIGHUP only when they run in a terminal.
-``trex dev``, the demo and the dashboard do exit on it.
+Some commands still exit on SIGHUP. ``trex dev``, the demo and the dashboard do, and so do
+``trex watch`` and ``trex status --watch`` if they are running in a terminal.
 """
 
 from __future__ import annotations

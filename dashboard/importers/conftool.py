@@ -1,13 +1,19 @@
-"""Imports the recorded history of Wikimedia's conftool, with one transaction for each commit.
+"""Imports the recorded history of conftool, Wikimedia's configuration tool. Each commit in that
+history becomes one TRex transaction.
 
 A node in conftool becomes the member ``DC/CLUSTER/HOST``. The node's data centre becomes the zone,
 the host becomes the address, and the services become an attribute. A config object becomes a
 configuration key of the same name. Lists and objects are stored as compact JSON with sorted names.
 
-A transaction does three things in one slot: it checks that each member or key still has the value
-in its event's ``prev`` field, writes the new values, and advances a progress key from the previous
-commit to this one. So a commit is applied once, however many clients send it, and no commit is
-applied after a rejected one. This also allows many commits to be in flight at once.
+A *progress key* records the last imported commit. Each transaction does three things atomically:
+
+- It checks that each member or key still has the old value that the history gives for it (the
+  event's ``prev`` field).
+- It writes the new values.
+- It advances the progress key from the previous commit to this one.
+
+As a result, a commit is applied only once, however many clients send it, and no commit is applied
+after a rejected one. It is therefore safe to have many commits in flight.
 
 The progress key is ``import/`` followed by 16 hex digits of the sha256 of the first commit's name,
 so the key stays the same when the file grows. Its value is ``conftool`` followed by the name of the

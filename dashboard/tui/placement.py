@@ -1,12 +1,12 @@
 """Computes, for the Members tab, which member owns which part of a ring and which data is moving.
 
-This module does no I/O. Analysing a whole ring of 100,000 tokens takes about a second, but a change
-to one member takes only about a millisecond, because :func:`place` works incrementally when it is
-given the previous layout.
+A member that is ``draining`` or ``joining`` owns no part of the ring, so the current ring does not
+show which data is moving. This module therefore computes what each draining member would own if it
+were up, and what each joining member will own once it is up.
 
-The tab also shows which data is moving. A member that is ``draining`` or ``joining`` owns no part
-of the ring, so this cannot be read from the current ring. Instead, the tab shows what each draining
-member would own if it were up, and what each joining member will own once it is up.
+Analysing a whole ring of 100,000 tokens takes about a second. Given the previous layout,
+:func:`place` works incrementally, and a change to one member takes only about a millisecond. This
+module does no I/O.
 """
 
 from __future__ import annotations

@@ -1,15 +1,20 @@
-"""The file format of recordings, with its writer and reader.
+"""Writes and reads the dashboard's recordings.
 
 A recording holds what a listener received and delivered, so that another listener can replay it.
-Numbers are big endian::
+The file begins with the 6 bytes "TxReco" and a 2-byte format version (1). The rest is a sequence of
+frames, each with this layout (numbers are big endian)::
 
-    file     6 magic "TxReco", 2 format version (1), frames
-    frame    4 length of the body, 4 CRC-32 of these four bytes, 4 CRC-32 of the body, body: one
-             MessagePack value; the first is a :class:`Header`, the others are a :data:`Frame`, the
-             last is :class:`EndFrame`
+    4 bytes   length of the body
+    4 bytes   CRC-32 of the length
+    4 bytes   CRC-32 of the body
+    body      one MessagePack value
 
-A file without an end frame was truncated, and its complete frames are used. Any other damage is an
-error that names the offset. The reader also accepts recordings compressed with gzip.
+The first body is a :class:`Header`. Each later one is a :data:`Frame`, and the last is an
+:class:`EndFrame`.
+
+If the end frame is missing, the file was truncated, and the reader uses its complete frames. Any
+other corruption raises an error that names the offset. The reader also accepts recordings
+compressed with gzip.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""Warns when a listener's ``--client-ca`` may bypass a trust rule, for ``trex cert trust``.
+"""Lets ``trex cert trust`` warn about listeners whose ``--client-ca`` option may bypass a trust
+rule.
 
-A listener that has ``--client-ca`` but not ``--users`` gives the permissions of its own write
-credentials to the clients of that CA. It may therefore allow more than a rule does, or keep
-admitting clients after the rule has been removed.
+A trust rule sets the permissions of certificates from an external CA. But if a listener runs with
+``--client-ca`` and without ``--users``, every client that ``--client-ca`` admits gets all the
+permissions of the listener's own write credentials. If both cover the same CA, the listener may
+allow more than the rule does, or keep admitting clients after the rule has been removed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Converts each voter's heartbeats into the facts that ``majority`` needs to assess the cluster."""
+"""Works out the state of each voter from its heartbeats.
+
+The ``majority`` module uses the result to determine which voter leads, whether writes succeed, and
+which voters are safe to stop.
+"""
 
 from __future__ import annotations
 

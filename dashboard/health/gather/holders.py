@@ -1,9 +1,9 @@
 """Finds members that are still registered although the process that registered them is gone.
 
-A member with a grace period stays registered after its lease is gone. The code calls it a *kept*
-member. Its ``trex.*`` attributes (its *marks*) still name that lease, even after a clean stop. The
-attributes alone therefore do not show whether the process is alive, so this module checks whether
-the lease still exists.
+A member with a grace period (a *kept* member) stays registered after its lease has expired or been
+released. The member's ``trex.*`` attributes (its *marks*) still name the old lease, even after a
+clean stop, so they do not show whether the process is alive. This module therefore asks the cluster
+whether that lease still exists.
 """
 
 from __future__ import annotations

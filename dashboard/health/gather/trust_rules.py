@@ -1,8 +1,9 @@
-"""Reads a cluster's trust rules for external CAs, and the certificate names that are shut out
-(rejected).
+"""Reads the cluster's settings for certificates from external CAs: the trust rules that accept
+them, and the certificate names that are *shut out* (rejected).
 
-It also finds the members that a shut-out name has *left behind*: those that are still registered
-under the prefixes that the rules assign specifically to that name.
+A machine's members may still be registered after its name has been shut out. This module also finds
+these *left-behind* members. It looks only under the rules' prefixes that contain ``{name}``,
+because healthy machines write under the other prefixes too.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
 """Condenses the problems of many rings so that they fit in the one-line health summary (the
 verdict).
 
-Losing a zone can make a dozen rings unhealthy at the same time. The verdict then mentions the zone
-instead of those rings. If other rings are unhealthy, it lists the worst and counts the rest. Only
-the dashboard knows the zones of members that have already left their ring, so ``trex doctor`` may
-identify fewer zones.
+Losing a zone can make a dozen rings unhealthy at the same time. The verdict then names the zone
+instead of each ring. Of the remaining unhealthy rings, it names the worst ones, and says how many
+more there are.
+
+``trex doctor`` may identify fewer lost zones than the dashboard, because only the dashboard knows
+the zones of members that have already left their ring.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
 """Draws a ring as a circle that shows which member owns which part of the token space.
 
-Each terminal cell holds two dots, so that the dots are square. Tokens run clockwise from the top,
-and each dot has the colour of the first owner at its angle. If the ranges are too small for that,
-each member gets one arc whose length matches its share. A line outside the circle marks the
-selected member. If the terminal has no colours, letters replace the dots.
+The circle is made of dots, two to a terminal cell so that they are square. Tokens run clockwise
+from the top, and each dot has the colour of the member that is the first owner of the tokens there.
+If the token ranges are too small to draw, each member instead gets a single arc, whose length
+matches its share of the ring.
+
+A line outside the circle marks the selected member. If the terminal has no colours, letters replace
+the dots.
 """
 
 from __future__ import annotations
