@@ -2,13 +2,17 @@
 directory under ``/run``.
 
 Only the directory's owner and root can enter it. On the socket, each request and each response is
-one line of JSON. Their keys must not change, because after an upgrade a new command talks to an old
-agent.
+one line of JSON. The JSON keys must not change, because after an upgrade a new command talks to an
+old agent.
 
-A *marker* records that a member, or the whole machine, is unlisted (taken out of service). If the
-unlisting was requested, the marker is an empty file. Once the server's systemd unit has stopped,
-the marker is a symbolic link, whose target is either ENDED or a description of how the server
-failed. A link is used because an agent of any version can see that it exists, and because it is
+A *marker* is a file that records that a member, or the whole machine, is unlisted (taken out of
+service). It has two forms:
+
+- An empty file means that someone requested the unlisting.
+- A symbolic link means that the server's systemd unit has stopped. The link's target is not a path,
+  but the word "ended" or a description of how the server failed.
+
+The second form is a link because an agent of any version can see that it exists, and because it is
 readable regardless of the writer's umask.
 """
 

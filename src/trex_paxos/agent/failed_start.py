@@ -1,8 +1,10 @@
 """Reports to the voters that an agent or its listener cannot start.
 
-The report needs a readable cluster file and credentials, and a voter that responds within
-DELAY_S_MAX. Otherwise only the agent's log shows the failure. The agent's own configuration may be
-unreadable, so it reports under the name that it saved at its last successful start.
+The report can be delivered only if the cluster file and the credentials are readable, and a voter
+responds within DELAY_S_MAX. Otherwise, the failure appears only in the agent's log.
+
+The agent's name comes from its configuration, which may be unreadable. So the agent saves its name
+at each successful start, and uses the saved name in the report.
 """
 
 from __future__ import annotations

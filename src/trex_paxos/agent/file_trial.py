@@ -1,10 +1,12 @@
-"""Finds out, before a reload, whether new settings would keep the agent from updating a file that
-it renders. This is part of the dry run of ``trex agent reload --fail-on-warning``.
+"""Checks, before a reload, that the agent could still update its rendered files with the new
+settings. This is part of the dry run of ``trex agent reload --fail-on-warning``.
 
 Each new or changed file is rendered to a temporary copy (the *draft*), and the file's ``check``
-command is run on that draft. The dry run takes place in the listener's event loop. There it cannot
-delay lease renewals, and it can take turns with the commands of the files that the agent is already
-rendering (see ``render.turns``).
+command is run on that draft.
+
+This work runs in the listener's event loop, for two reasons. It cannot delay lease renewals from
+there. It can also wait its turn if a file that the agent is already rendering uses the same command
+(see ``render.turns``).
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Restricts the agent that ``trex-proxy-agent.service`` starts, because it runs commands as root.
+"""Limits what the proxy agent may do, because it runs commands as root.
 
-That agent may only render files, and it rejects configuration that other users can modify.
+The *proxy agent* is the agent that ``trex-proxy-agent.service`` starts. It may only render files,
+and it rejects configuration that other users can modify.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""The dry run of member settings for ``trex agent reload --fail-on-warning``.
+"""Checks, before a reload, whether the new settings would take a working member out of service.
 
-It tests whether the new settings would take a member that is currently up out of service.
+This is part of the dry run of ``trex agent reload --fail-on-warning``. It covers only the members
+that are currently up.
 """
 
 from __future__ import annotations

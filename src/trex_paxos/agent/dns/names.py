@@ -1,8 +1,9 @@
-"""Resolves the DNS names in one domain to the members that they refer to.
+"""Finds the members that a DNS name in the agent's domain refers to.
 
-The key in ``KEY.RING.pick`` is converted to lower case before it is hashed, so programs that call
-``pick`` must use lower case to reach the same member. glibc rejects a key with characters other
-than letters, digits, ``-``, ``_`` and dots.
+For example, ``apple.web.pick`` (followed by the domain) refers to the member that ``pick`` returns
+for the key ``apple`` in the ring ``web``. The key is converted to lower case before it is hashed,
+so a program that calls ``pick`` directly must use lower case to reach the same member. glibc
+rejects such a name if the key has characters other than letters, digits, ``-``, ``_`` and dots.
 """
 
 from __future__ import annotations

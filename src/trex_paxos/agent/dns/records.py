@@ -1,10 +1,11 @@
 """Encodes members as DNS records, and chooses which records fit into a response of limited size.
 
-An A or AAAA response contains a random sample that fits, which is about 29 IPv4 addresses in 512
-bytes. An SRV response over TCP holds about 1,300 members.
+If not all addresses fit into an A or AAAA response, it contains a random sample of them. About 29
+IPv4 addresses fit into 512 bytes. An SRV response over TCP holds about 1,300 members.
 
-If every member has a host name, the response is a single CNAME record. The agent does not resolve
-host names, so a proxy must then query a resolver that follows the record, such as unbound.
+If every member has a host name instead of an IP address, an A or AAAA query gets a single CNAME
+record. The agent does not resolve host names, so a proxy must then query a resolver that follows
+the CNAME, such as unbound.
 """
 
 from __future__ import annotations
