@@ -1,10 +1,10 @@
-"""Queues outgoing messages for a user-supplied network, and merges those that are waiting for the
-same voter.
+"""Lets a lagging voter catch up over a user-supplied network, by merging the messages that are
+queued for it.
 
-An *envelope* is the batch of messages that goes into one ``send``. A user's ``send`` may wait for a
-round trip, as an HTTP request does, and a busy leader produces envelopes as fast as its quickest
-follower accepts them. If they were sent one at a time, the backlog of a follower that had paused
-would never shrink, and all its requests would time out.
+The engine passes a batch of messages, called an *envelope*, to each call of the network's ``send``.
+That call may wait for a round trip, as an HTTP request does. Meanwhile, a busy leader produces
+envelopes as fast as its quickest follower accepts them. If envelopes were sent one at a time, a
+follower that had paused would never work off its backlog, and all its requests would time out.
 """
 
 from __future__ import annotations

@@ -1,18 +1,29 @@
-"""The file format of ``FileStorage``, and how to find the end of the valid data. This module does
-no I/O.
+"""Encodes and decodes the file of ``FileStorage``, and distinguishes an interrupted write from
+corruption. This module does no I/O.
 
-A file consists of a header (``head``), entries, and zero padding. Sizes below are in bytes, and
-numbers are big endian::
+A file consists of a header (``head``), entries, and zero padding. Numbers are big endian::
 
-    head    6 magic "TxRecs", 2 version (1), 8 the storage's random id, 8 its writes so far,
-            8 the size of the entries that were written with the head, 4 CRC-32 of all that, 4 zero
-    entry   8 the id, 8 length of the body, 4 CRC-32 of the body, 4 CRC-32 of those 20 bytes,
-            the body (MessagePack of a list of records), then 8 to 15 bytes 0xff
+    header   6 bytes      "TxRecs"
+             2 bytes      version (1)
+             8 bytes      the storage's random id
+             8 bytes      the number of writes to the storage so far
+             8 bytes      the size of the entries that were written together with the header
+             4 bytes      CRC-32 of the fields above
+             4 bytes      zero
+    entry    8 bytes      the storage's id
+             8 bytes      length of the body
+             4 bytes      CRC-32 of the body
+             4 bytes      CRC-32 of the 20 bytes above
+             body         a list of records, in MessagePack
+             8-15 bytes   0xff
 
-Each append writes one entry over zeros that are already on the disk. A crash can therefore tear
-only the last entry, and one of that entry's sectors is then still zero. Any other mismatch is
-corruption. An entry is aligned to 8 bytes, and begins and ends with 8 non-zero bytes, so a single
-corrupt byte cannot turn its part of a sector into zeros and make it look torn.
+Each append writes one entry over zeros that are already on the disk. A crash can therefore leave
+only the last entry partly written (*torn*), and one of that entry's sectors is then still zero. An
+entry that is invalid in any other way is corrupt.
+
+Each entry is aligned to 8 bytes, and begins and ends with 8 non-zero bytes. Otherwise, an entry
+might have just one non-zero byte in some sector, and corruption of that byte could make the entry
+look torn.
 """
 
 from __future__ import annotations

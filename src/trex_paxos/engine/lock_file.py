@@ -1,10 +1,10 @@
-"""The lock file that keeps two engines from using the same built-in storage, and the errors that
-the built-in storages share.
+"""Keeps two engines from using the same built-in storage, by means of a lock file. This module also
+has the errors that the built-in storages share.
 
-The lock file also holds a copy of the storage's id and write count, which is updated after each
-sync. A storage with the same id but fewer writes has been truncated or restored from a backup. The
-copy itself is not synced. It may be out of date after a power failure, which only weakens the
-check.
+The lock file also helps to detect lost writes. After each sync, the storage's id and write count
+are copied into it. If the storage later has the same id but fewer writes, it has been truncated or
+restored from a backup. The lock file itself is not synced, so its count may be too low after a
+power failure, which only weakens the check.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Looks up the optional methods of a user's network or storage.
 
-The user's class may have an unrelated method with the same name, so a method that the engine cannot
-call is logged and ignored.
+The user's class may happen to have an unrelated method with the same name. So if a method is async,
+or does not accept the engine's arguments, the engine logs a warning and ignores it.
 """
 
 from __future__ import annotations
