@@ -1,9 +1,9 @@
 """Exposes members to templates, without letting a member inject text into the rendered file.
 
-Every program has its own quoting rules, so no escaping is safe for all files. Instead, a template
-receives a member's text as a string only if it is one plain word (see ``words``), so no filter or
-macro can leak anything else. If the template prints any other text from a member, that member is
-left out and the template is rendered again.
+Escaping cannot prevent injection, because every program has its own quoting rules. Instead, a
+member's text reaches the template as a string only if it is a *plain word*, made of ASCII letters,
+digits and a few punctuation marks (see ``words``). No filter or macro can therefore leak any other
+text. If the template tries to print such text, it is rendered again without that member.
 """
 
 from __future__ import annotations

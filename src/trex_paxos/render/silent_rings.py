@@ -1,14 +1,15 @@
-"""Keeps a ring's members in a rendered file when all of them lose their leases together.
+"""Keeps a proxy's rendered file from shrinking to a single member when all the members of a ring
+lose their leases together.
 
-A member with a grace period is *silent* if it is down only because the lease of its process has
-ended. When a whole ring is silent, it fails open, so its members still receive requests. The leader
-then removes them one by one. If a proxy's file followed each removal, it would shrink to a single
-member. It would also stay that way, because a file is normally not replaced when its member list
-becomes empty. That one member would get all requests for as long as the outage lasted.
+A member with a grace period is *silent* if it is down only because its process's lease has ended.
+When a whole ring is silent, the ring *fails open*: its members still receive requests. But the
+leader then removes them one by one. If the file followed each removal, it would end up with only
+the last member, because a file is normally not replaced when its member list becomes empty. That
+member would get all requests for as long as the outage lasted.
 
-To prevent that, removed members stay in the list while all the members that receive requests are
-silent, provided that there were at least SILENT_MIN such members. Removed members are remembered
-only in memory, so a restart or a reload forgets them.
+So once at least SILENT_MIN members are receiving requests and all of them are silent, any that the
+leader removes stay in the file's list. This lasts while only silent members are receiving requests.
+The removed members are remembered only in memory, so a restart or a reload forgets them.
 """
 
 from __future__ import annotations

@@ -5,9 +5,10 @@ TRex keeps two hidden files beside the rendered file, and only TRex's user and r
 
 - ``.FILE.trex`` is a lock that keeps out other writers. It also records whether ``then`` still has
   to run, so that a crash does not lose that step.
-- ``.FILE.rings`` records the members from which the file was rendered. While one of the file's
-  rings is *idle*, meaning that none of its members is meant to be serving, the old file is kept.
-  The recorded members then make it possible to tell whether the rest of the file is up to date.
+- ``.FILE.rings`` records the members from which the file was rendered. They are needed when one of
+  the file's rings is *idle*, meaning that none of its members is meant to be serving. TRex then
+  keeps the old file, and uses the recorded members to tell whether the file is missing any other
+  change.
 
 Both hidden files contain only comments or empty lines, because Apache and Caddy also read hidden
 files when they include a directory.

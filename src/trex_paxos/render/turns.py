@@ -1,27 +1,33 @@
-"""Coordinates rendered files that share a command, such as the configuration files of one proxy.
+"""Keeps rendered files that share a command, such as the configuration files of one proxy, from
+interfering with each other.
 
 A rendered file may have two commands: ``check`` validates the new text before it replaces the file,
 and ``then`` runs afterwards, for example to reload a proxy. Files share a command if its text is
-identical. A *run* is one execution of ``then``, and is followed by the file's configured pause.
+identical. Below, a *write* renders, checks and replaces one file. A *run* is one execution of
+``then``, and is followed by the file's configured pause.
 
 A proxy reads all its files at each reload, and may ignore a reload that arrives during another. So
-before each run, all files that share the ``then`` write their changes, and none of them is replaced
-during the run or its pause. A change therefore waits for one run and one pause, however many runs
-are pending. Every changed file still gets its own run, in its own directory and with its own
-``$TREX_FILE``.
+before each run, all files with the same ``then`` write their pending changes. None of them is
+replaced during the run or its pause. A change therefore has to wait for only one run and one pause,
+however many runs are queued. Every changed file still gets its own run, in its own directory and
+with its own ``$TREX_FILE``.
 
-Each file has two tasks in the same event loop. The writing task enters ``writing``, uses
-``checking`` and ``wait_to_replace`` inside it, and finally calls ``ask_to_run``. The other task
-executes ``then`` inside ``running``, and calls ``pause`` before it leaves that block.
+Each file has two tasks in the same event loop:
 
-Writes wait for runs, and runs for writes. They never deadlock, for these reasons:
+- One task writes. It enters the ``writing`` block, uses ``checking`` and ``wait_to_replace`` inside
+  it, and finally calls ``ask_to_run`` to queue a run.
+- The other task executes ``then`` inside the ``running`` block, and calls ``pause`` before it
+  leaves.
 
-- A run that has begun waits for no other file. It ends with its command and its pause.
-- A run that has not begun holds no lock while it waits for writes, and each such wait has a
-  deadline. The exception is ``wait_to_replace``, which sets one as soon as no run is in progress.
-- A write that holds the lock of its check waits only for a run that has begun.
-- A write that has not begun holds nothing. If it is due, the next run lets it pass the queue
-  (``call``). So it does not starve, even if the queue is never empty.
+Writes wait for runs, and runs wait for writes, but they never deadlock:
+
+- A run that has begun waits for no other file, but only for its own command and pause.
+- A run that has not begun holds no lock while it waits for writes, and it waits for each write only
+  until a deadline. A write that is in ``wait_to_replace`` has no deadline, but gets one as soon as
+  no run is in progress.
+- A write that holds the lock for its ``check`` waits only for a run that has already begun.
+- A write that has not begun holds no lock. If it is due, the next run lets it go first (see
+  ``call``), so it does not starve even if there is always a run in the queue.
 """
 
 from __future__ import annotations
