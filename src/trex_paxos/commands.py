@@ -1,11 +1,13 @@
-"""Entry points of the installed commands, which handle interruptions and errors during import.
+"""The entry points of ``trex``, ``trex-voter``, ``trex-listener`` and ``trex-dash``. They make sure
+that a program exits properly if it is interrupted, or fails, while it is still being imported.
 
 Importing a program may take seconds on a busy machine. Ctrl-C exits without a traceback, even
 during that time.
 
-A failed import exits with code 70, like any other program error. Python would exit with 1, which in
-TRex means "refused", and systemd does not restart a voter or listener after that code. The
-top-level imports of this module include nothing that a broken installation could affect.
+A failed import exits with code 70, like any other program error. Python's default would be 1, which
+in TRex means "refused", and systemd does not restart a voter or listener after that code. So that
+this also works in a broken installation, this module's top-level imports use only the standard
+library.
 """
 
 import gc

@@ -1,5 +1,8 @@
-"""Certificates for tests that fake the clock, in which Python and OpenSSL disagree about the
-date."""
+"""Creates test certificates that stay valid when a test fakes the clock.
+
+A tool such as freezegun changes the date for Python but not for OpenSSL, which could then reject an
+ordinary certificate as expired or not yet valid. These certificates are valid from 1970 to 9999.
+"""
 
 from __future__ import annotations
 
