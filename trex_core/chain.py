@@ -1,5 +1,10 @@
-"""The hash chain that every replica computes over the committed log, and *runs*, which are
-sequences of consecutive slots."""
+"""Computes the hash chain over the committed log, which shows whether two replicas have the same
+log.
+
+Each slot's hash covers the slot's value and the previous slot's hash. So equal hashes at one slot
+mean that the logs are equal up to that slot. This module also defines a *run*: consecutive
+committed slots, together with their hashes.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,13 @@
 """Load shedding: decides which commands a client or an engine should not send during an overload.
 
-A queue that always sends its oldest command sends the one that is about to time out. In a sustained
-overload the link is then full, and yet no response arrives in time. The rules below save the link
-for the commands that can still be answered in time, and *leave out* the others, which are never
-sent:
+In a sustained overload, the oldest queued command is about to time out. If the queue always sent
+that command next, the link would be full, and yet no response would arrive in time. So the queue
+*leaves out* (never sends) commands that would be answered too late, which frees the link for the
+others.
+
+In the rules below, a *miss* is a command that is answered after its deadline. A queue *moves* while
+responses keep arriving. A caller's *patience* is its timeout, and the *reserve* is a safety margin.
+A wait is *brief* if it is within a limit that the queue's owner sets for ordinary waits.
 
 - OL1. An overload begins only when a command has missed its deadline in a queue that moved all the
   while. Until then, every command is sent. It ends when, for as long as that command took, no

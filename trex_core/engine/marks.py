@@ -1,15 +1,16 @@
-"""Records that voters' states have diverged, in a form that survives restarts and follows a state
-when it is copied (guarantee P12 in ``__init__``).
+"""Remembers that two voters' states have diverged, even after a restart, or after one of the states
+is copied to another voter (guarantee P12 in ``__init__``).
 
-A *mark* records the outcome of one comparison between two states, and each of the two states keeps
-its own *side* of the mark. A voter stores its marks, sends them with its hashes, and passes them on
-with its snapshot. To tell whether two voters differ, look at the newest mark of which they hold
-opposite sides.
+A copy of a diverged state is just as wrong as the original, so the finding must travel with the
+state. When two states are compared, each keeps a record of the outcome, called a *mark*. The two
+records mirror each other, and are called the opposite *sides* of the mark. A voter stores its
+marks, and sends them along with its hashes and its snapshots. Whether two voters differ is decided
+by the newest mark of which they hold opposite sides.
 
-For example, voters 1 and 2 both find that they differ from voter 3. A new storage that copies voter
-3 inherits voter 3's sides, and so also differs from 1 and 2. A storage that copies voter 1 differs
-only from 3. Voters 1 and 2 hold no opposite sides, so their marks cannot make them differ from each
-other.
+For example, voters 1 and 2 both find that they differ from voter 3. A new voter that copies voter
+3's state inherits its marks, and so also differs from 1 and 2. A new voter that copies voter 1's
+state differs only from 3. Voters 1 and 2 hold no opposite sides, so their marks cannot make them
+differ from each other.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
 """Handles two machines that are running with the same voter id (guarantee P6 in ``__init__``).
 
-A *rival* is a storage that sends messages with a voter's id but has no vote. It is either a
-replaced machine that is still running, or a replacement that has not been added yet. Messages for
-that id may reach both machines.
+This can happen when a voter is replaced. The right to vote belongs to one particular storage, so
+only one of the machines has it. The other is called a *rival*: it is either the old machine, which
+is still running, or the replacement, which has not been added yet. Messages for that id may reach
+both machines, so this module decides which of them speaks for the id, and warns the operator about
+a rival that keeps running.
 """
 
 from __future__ import annotations

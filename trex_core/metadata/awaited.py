@@ -1,8 +1,9 @@
-"""Chooses the members to wait for when a caller waits until members have applied a slot.
+"""Chooses which members to wait for, when a caller wants to know that members have applied a slot.
 
-A member's progress is known from the reports of a listener that has the member's name. Several
-processes may use that name, so the request also gives each member's lease. The reports of the
-process that holds that lease are preferred, and for a data store's node no other reports count.
+A voter learns how far a member has got from the reports of the listener that has the member's name.
+But several processes may run a listener with that name. The caller's request therefore includes
+each member's lease, and the voter prefers the reports of the process that holds that lease. If the
+member is a node of a data store, no other reports count.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
-"""Estimates whether a command may be slow to apply. The estimate never changes what the command
-does."""
+"""Estimates whether a command may be slow to apply, so that a voter can compute its effect in a
+thread instead of blocking the event loop.
+
+The estimate never changes what the command does.
+"""
 
 from __future__ import annotations
 

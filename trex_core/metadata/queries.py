@@ -1,4 +1,8 @@
-"""Reads of the metadata state: replies to queries, row versions, and the cached ring."""
+"""Answers queries about the built-in state: its keys, members, leases, locks and rings.
+
+This module also looks up a row's version, which is the slot that last wrote the row. And it caches
+rings between queries, because a large ring is slow to build.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""Transactions of the metadata service: comparisons, then the operations of one branch.
+"""Runs a transaction, which applies several operations to the built-in state atomically.
 
-This module evaluates the comparisons and merges the changes. ``transitions`` defines what each
-write does, both alone and inside a transaction.
+A transaction has a list of comparisons and two lists of operations. If all the comparisons hold,
+the first list runs, and otherwise the second. This module evaluates the comparisons and merges the
+changes that the operations make. ``transitions`` defines what each write does, both alone and
+inside a transaction.
 """
 
 from __future__ import annotations

@@ -1,14 +1,15 @@
 """Detects replicas that have diverged, by comparing their hashes (``fingerprints``) at the same
 slots.
 
-Once found, a difference is reported until the two states are equal at that slot or a later one. If
-command results differed, the newest results must be equal too, unless one of the two replicas has
-restarted since. Voters keep sending their findings to each other, so a voter that restarts learns
-again that it differs.
+A difference is reported until the two replicas' states are found equal, at the slot of the
+difference or a later one. If the results of commands differed, the newest results must match too,
+unless one of the replicas has restarted since. Voters keep sending their findings to each other, so
+a voter cannot forget a difference by restarting.
 
-Restoring from a snapshot can lose the same data at every voter, so even a majority that agrees may
-be wrong. A majority therefore overrules a voter only if it includes a *witness*: a voter whose own
-restore is known not to have caused the difference.
+When voters differ, the majority is not always right. Restoring a state from a snapshot may lose
+data, and every voter that has restored it may have lost the same data. So a majority overrules a
+voter only if it includes a *witness*: a voter for which it is known that its own restore did not
+cause the difference.
 
 :class:`VoterComparison` does the comparing for a voter, and :class:`ListenerComparison` for a
 listener.

@@ -4,9 +4,9 @@ The log's hash chain proves that replicas have the same log. These hashes show w
 log had the same effect everywhere. They exclude everything that may legitimately differ between
 correct replicas. ``comparison`` compares them.
 
-Equal states do not always serialize to equal bytes. A state machine declares this by yielding a
-:class:`BasisChunk` among its snapshot's chunks, because it may find out only while it is writing
-them.
+For some states, equal contents do not always serialize to equal bytes, so different hashes prove
+nothing. A state machine may discover this only while it is writing a snapshot. It therefore reports
+it by yielding a special marker, :class:`BasisChunk`, among the snapshot's chunks.
 """
 
 from __future__ import annotations

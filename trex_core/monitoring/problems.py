@@ -1,10 +1,12 @@
-"""Decides when unfinished work in an agent or in ``trex render``, such as a file that is not up to
-date, has lasted long enough to be reported as a problem. The process's listener includes these
-problems in its reports.
+"""Decides when to report that an agent or ``trex render`` is not getting its work done, for example
+because it cannot bring a file up to date.
 
-A report identifies the work by its *table* in the agent's TOML configuration, such as
-``[files.NAME]``, if the work belongs to one. Time is *confirmed* while the voters keep confirming
-that the listener's state is up to date. A problem *counts* when it is included in the reports.
+Short delays are normal, so unfinished work *counts* as a problem only after it has lasted for a
+while. The process's listener then includes the problem in its reports. A report names the affected
+*table* of the agent's TOML configuration, such as ``[files.NAME]``, if there is one.
+
+The clock for a problem runs only while the voters keep confirming that the listener's state is up
+to date. The rules call this *confirmed* time.
 
 - AP1. A problem counts once it has lasted for COUNTS_MS.
 - AP2. Only time that the voters have confirmed counts. Without them, nothing can be up to date.

@@ -1,5 +1,7 @@
-"""Explains why a leader is not committing, for the error message of a request that waited for
-it."""
+"""Adds the likely cause to a request's error message when the leader has stopped committing.
+
+For example, the leader's disk may have stalled, or the votes of other voters may not be arriving.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,12 @@
 """Decides whether all listeners have applied a given slot.
 
-There is no list of the listeners that should exist. Each voter only keeps a *roster* of the
-listeners whose periodic reports it has received, and it misses reports while it is not *listening*:
-when it is stopped, paused or cut off. A *census* combines the rosters of several voters. A listener
-is *silent* if its reports have stopped arriving. These rules define what "all listeners" means:
+The difficulty is that there is no list of the listeners that should exist. Each voter knows only
+the listeners whose periodic reports it has received (its *roster*), and it misses reports while it
+is stopped, paused or cut off. A *census* therefore combines the rosters of several voters, and
+checks whether they could have missed a listener.
+
+In the rules below, a voter *listens* while it is able to receive reports, and a listener is
+*silent* if its reports have stopped arriving. The rules define what "all listeners" means:
 
 - N1. Every process counts that any voter knows, even if another process has the same name.
 - N2. A listener that was seen once counts until it says that it leaves, even if voters forget it.

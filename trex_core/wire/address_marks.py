@@ -1,16 +1,18 @@
-"""Address marks, which distinguish a cluster from a copy of that cluster.
+"""Keeps a cluster and a copy of it from accepting each other's datagrams.
 
-A copy of a cluster's folder, started for a test, has the same cluster id, keys and multicast group.
-Only the addresses of the copied voters differ, or they could not run beside the originals. So every
-sender on the stream includes an *address mark*: a hash of the archive addresses of all voters in
-the sender's cluster file, which are the addresses that listeners connect to. The mark is in the
-header of each datagram (``frames``). The mark is also signed with each tip (``crypto``), so nobody
-can replace it.
+Someone may copy a cluster's directory and start the copy for a test. It has the same cluster id,
+keys and multicast group as the original. Only the voters' addresses differ, since the two could not
+otherwise run side by side.
 
-:class:`Marks` enforces the rule: a message with a mark is used only if that mark is *known*. The
-known marks are the mark of the local cluster file, and each mark that a voter has reported over TLS
-at the voter's address in that file. (Cluster files may differ, because a voter has moved or is
-behind NAT.)
+Every sender on the stream therefore includes an *address mark*. This is a hash of the archive
+addresses of all voters in its cluster file, which are the addresses that listeners connect to. The
+mark is in each datagram's header (``frames``). Voters also sign it with each tip (``crypto``), so
+nobody can replace it.
+
+A receiver uses a message that has a mark only if it knows that mark (:class:`Marks`). It knows the
+mark of its own cluster file. But cluster files may differ, because a voter has moved or is behind
+NAT. So it also accepts any mark that a voter has reported over TLS, at the address that the
+receiver's own file lists for that voter.
 
 Older versions send no mark. A voter's tips without a mark are accepted until the voter has signed a
 tip with a mark.

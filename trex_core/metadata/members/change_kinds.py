@@ -1,6 +1,9 @@
 """Classifies a change to a member as "joined", "left", "down", "up" or "changed", for programs that
 watch a ring.
 
+A member that leaves and rejoins is reported as "left" and then "joined". A *pick* is the choice of
+the member that receives the requests for a key (see ``routing``).
+
 - CK1. A leave and a return never cancel out, also within one slot.
 - CK2. A member is "down" when it stops being up, for any reason, and "up" when it is up again.
 - CK3. Any other change that can alter a pick is "changed".

@@ -1,8 +1,14 @@
-"""Decides which command the leader proposes to bring one member into the state that it should have.
+"""Decides what the leader must write to keep a member's status correct. For example, it marks a
+member as down when its process stops renewing its lease, and removes it after its grace period.
 
-This applies to members with a health check or a grace period, which have ``trex.*`` attributes
-(*marks*). A *kept* member has a grace period, so it outlives its *holder*, the process that renews
-its lease. A *step* is one proposed command.
+This applies to members with a health check or a grace period. The rules below use these words:
+
+- *Marks* are the ``trex.*`` attributes that record such a member's status.
+- A member's *holder* is the process that renews its lease.
+- A *kept* member has a grace period (*grace time*), so it outlives its holder. It is *silent* if it
+  is down because the holder's lease has ended, and *stopped* after a clean stop.
+- A *step* is one command that the leader proposes. It is conditional on the *member's slot*, which
+  is the slot in which the member was last written.
 
 - K1. A kept member whose holder's lease has ended is silent. A stopped member stays stopped.
 - K2. A kept member that has had no holder for its grace time is removed, unless an operator has

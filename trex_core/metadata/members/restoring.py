@@ -1,8 +1,11 @@
-"""Stops the members that have a health check or a grace period when their cluster is restored from
-a backup, and tracks which of them have not come back.
+"""Keeps a cluster that was restored from a backup from routing requests to the original cluster's
+servers, and tracks which members have yet to come back.
 
-These are the *marked* members, whose status is recorded in ``trex.*`` attributes (see ``marks``). A
-member's *holder* is the process that renews its lease.
+This applies to members with a health check or a grace period. They are called *marked*, because
+their status is recorded in ``trex.*`` attributes (see ``marks``). The restore records all of them
+as stopped. Those that were receiving requests at the time of the backup are expected to return, and
+are called *missed*. There is no attribute for that, so it is encoded as a combination of marks that
+cannot otherwise occur. A member's *holder* is the process that renews its lease.
 
 - RB1. All marked members are stopped, because a restored copy must not route to the servers of
   another site. No mark names a lease of the old cluster.

@@ -1,5 +1,10 @@
-"""Picks the member that receives the requests for a key. ``serving`` decides which members are
-eligible, or *serve*.
+"""Picks the member that receives the requests for a key, and the members to try if that one fails.
+
+The key is hashed to a position on the ring. The next member clockwise is the key's *first owner*,
+but that member may be down, so the search continues to a member that *serves* (may receive
+requests). Normally only members that are up serve. A *suspect* member is down only because its
+lease has expired or its health check is failing, and it serves if at least two thirds of the ring
+are suspect (see ``serving``).
 
 - PK1. The *pick* is the first member clockwise from the key that serves. Zones and the number of
   copies play no part. So the keys of a member that is down go where they would go after its

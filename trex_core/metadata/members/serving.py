@@ -1,5 +1,9 @@
 """Decides which members of a ring *serve*, which means that requests may be routed to them.
 
+Normally a member gets no requests if its lease has expired (it is *silent*) or its health check
+fails (it is *failing*). But if that happens to at least two thirds of a ring, the fault is probably
+not in the servers themselves, so they get requests anyway.
+
 - SV1. A member that is up serves.
 - SV2. If two thirds of a ring or more are *suspect* (silent or failing), those members serve too.
   The fault is then more likely in the way to the voters, or in something that all checks share.

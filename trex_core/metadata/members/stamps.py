@@ -1,15 +1,21 @@
-"""Cache stamps, which tell a member whether it has been responsible for a key without interruption.
+"""Cache stamps, which tell a member whether a value that it has cached for a key is still valid.
 
-A *stamp* is a slot since which the key has always been routed to that member (its *pick*). Two
-equal stamps therefore prove that no other member was picked in between, even if they come from
-different listeners. The current state alone cannot prove that, because it has no trace of a member
-that joined, took over the key and left again.
+The value may be stale if the key's requests have gone to another member in the meantime. The
+current state cannot show that, because it has no trace of a member that joined, took over the key
+and left again. So each listener remembers the ring's recent changes, and computes a *stamp* from
+them: a slot since which the key has always been routed to this member. The member keeps the stamp
+with the value. If a later stamp is equal, the key was never routed elsewhere in between, even if
+the two stamps come from different listeners.
 
-Each listener therefore remembers the ring's recent changes. The rules below call this record the
-*memory*. When the memory *ends*, the listener discards the record and starts a new one. A *token*
-is a position on the ring, and a *former member* is one whose tokens have been removed. A member
-*stands in* when it is picked as a fallback for the key's first owner. A member is *suspect* when
-it is down only because its lease has expired or its health check is failing.
+The rules below use these words:
+
+- The *memory* is the listener's record of changes. When it *ends*, the listener discards it and
+  starts a new one.
+- A *token* is a position on the ring, and a *former member* is one whose tokens have been removed.
+- A key's *pick* is the member to which it is routed. That member *stands in* if it is a fallback
+  for the key's first owner.
+- A member is *suspect* if it is down only because its lease has expired or its health check is
+  failing.
 
 - CS1. A stamp is not before the oldest slot that is remembered. A snapshot, a new number of tokens
   and too many former members each end the memory.
