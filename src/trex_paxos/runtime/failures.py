@@ -1,5 +1,8 @@
-"""Lets one stored exception be raised to many callers without its traceback growing
-indefinitely."""
+"""Keeps the traceback of a stored exception short, however often the exception is raised.
+
+An object that has failed may store the exception, and raise it to every later caller. Python adds
+frames to the traceback at each ``raise``, so it would otherwise grow without limit.
+"""
 
 from __future__ import annotations
 

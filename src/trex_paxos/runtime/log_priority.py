@@ -1,7 +1,7 @@
-"""The priority of a line in systemd's journal: see sd-daemon(3).
+"""Marks log lines with their priority, so that ``journalctl -p err`` finds TRex's errors.
 
-The journal files a line that begins with ``<3>`` as an error, and removes that prefix. A line
-without a prefix counts as information, so ``journalctl -p err`` would not show the line.
+systemd's journal takes a line's priority from a prefix, which it then removes (see sd-daemon(3)).
+For example, ``<3>`` marks an error. A line without a prefix is recorded as mere information.
 """
 
 from __future__ import annotations

@@ -1,9 +1,13 @@
 """Suppresses repeated log lines, so that a persistent fault does not fill the log.
 
-The first BURST occurrences of a line are written. Later ones are counted, and the line is written
-every AGAIN_S seconds with the count in the field ``repeated``. Pending counts are written before
-any other line, so the log stays in order. After a new line, the next occurrence of each repeated
-line is written immediately, because it matters if a fault returns after a recovery.
+The first BURST occurrences of a line are written as usual. After that, the line is written every
+AGAIN_S seconds, with the number of occurrences in the field ``repeated``.
+
+A repeated line may also be written sooner, for two reasons:
+
+- Before any other line is written, the counts so far are written, so that the log stays in order.
+- After a new line has appeared, the next occurrence of each repeated line is written immediately.
+  The new line may have reported a recovery, and the reader must see that the fault is back.
 """
 
 from __future__ import annotations

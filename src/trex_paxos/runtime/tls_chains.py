@@ -1,5 +1,9 @@
-"""Retrieves the certificate chain that TLS verified for a client, and remembers it for resumed
-sessions."""
+"""Retrieves the certificate chain that TLS verified for a client, even if the client has resumed an
+earlier session.
+
+A resumed TLS session has only the client's own certificate. So this module remembers the chain from
+the client's full handshake.
+"""
 
 from __future__ import annotations
 

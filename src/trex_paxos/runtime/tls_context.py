@@ -1,8 +1,9 @@
-"""TLS contexts that trust only the certificate authorities (CAs) that TRex loads into them.
+"""Creates standard TLS contexts, even if the ``truststore`` library has patched Python's ``ssl``.
 
+TRex's contexts must trust only the certificate authorities (CAs) that TRex loads into them. But
 ``truststore.inject_into_ssl()``, which ``pip-system-certs`` calls, replaces ``ssl.SSLContext`` with
-a subclass. That subclass reloads all the system's CAs for each connection, which blocks the event
-loop for far longer than the handshake does.
+a subclass that reloads all the system's CAs for each connection. That also blocks the event loop
+for far longer than the handshake does.
 """
 
 from __future__ import annotations

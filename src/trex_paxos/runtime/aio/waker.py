@@ -1,4 +1,8 @@
-"""A wake-up signal with a deadline, for one asyncio task."""
+"""Lets an asyncio task sleep until other code has work for it, or until a deadline passes.
+
+:class:`Waker` is like an ``asyncio.Event`` that has only one waiter, and that is cleared
+automatically after each wait.
+"""
 
 from __future__ import annotations
 

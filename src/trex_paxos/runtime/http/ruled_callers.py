@@ -1,9 +1,10 @@
-"""Applies the cluster's trust rules to callers that present a certificate from an external CA at a
-listener's port.
+"""Identifies a caller at a listener's port whose certificate comes from an external certificate
+authority (CA), by applying the cluster's trust rules (``core.access.outside``).
 
-Trust rules are kept separate from ``--client-ca``. A rule's CA is never treated as if it were in
-``--client-ca``, because certificates from those CAs may get all the permissions of the listener's
-write credentials.
+A port can also trust an external CA through ``--client-ca``, and the two mechanisms are kept
+separate. A certificate from a CA in ``--client-ca`` may get all the permissions with which the
+listener forwards writes. So a CA that a trust rule names is never treated as if it were in
+``--client-ca``.
 """
 
 from __future__ import annotations

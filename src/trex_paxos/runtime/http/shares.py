@@ -1,5 +1,8 @@
-"""A shared limit, for example on concurrent requests, with a reserve so that one caller cannot lock
-out the others."""
+"""Keeps one caller from locking out the others by using up a shared limit, such as the limit on
+concurrent requests.
+
+Once the limit is reached, some extra capacity remains for callers that are using only a little.
+"""
 
 from __future__ import annotations
 

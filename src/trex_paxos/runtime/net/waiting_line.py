@@ -1,4 +1,10 @@
-"""A queue of accepted connections that are waiting for their TLS handshake."""
+"""Queues accepted connections until the server is ready for their TLS handshakes.
+
+When many clients connect together, a first-in, first-out queue would make a newcomer, such as an
+operator, wait for all of them. So while this queue is long, it alternates between its oldest and
+its newest connection. On Linux, it also detects clients that have given up, so that no handshake is
+wasted on them.
+"""
 
 from __future__ import annotations
 
