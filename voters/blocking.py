@@ -1,8 +1,11 @@
-"""An embedded voter for threaded programs: the voter runs on an event loop in a separate thread.
+"""Lets a program that uses threads, and not asyncio, embed a voter.
 
-The voter runs until it is closed, whether or not the program keeps a reference. The voter does not
-keep the program alive, and is closed when the program exits. The voter stays in the process that
-opened it: a forked child can open clients through the voter, and can see whether the voter runs.
+The voter runs on an event loop in a separate thread. It runs until it is closed, even if the
+program drops every reference to it. It does not prevent the program from exiting, and is closed at
+exit.
+
+If the program forks, the voter stays in the parent process. The child can still use the inherited
+object to open clients, and to see whether the voter is running.
 """
 
 from __future__ import annotations

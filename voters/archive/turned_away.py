@@ -1,9 +1,10 @@
-"""Counts the listeners that an archive has rejected and that have found no other source of the
-stream.
+"""Counts the listeners that are not receiving the stream because this archive was full and they
+found no other source.
 
-A rejection alone is normal: it refers the listener to the relays. But a listener that finds no
-relay can only poll, and its reports reach nobody. Only the archive then knows that this listener
-exists.
+It is normal for a full archive to reject a listener: it refers the listener to *relays*, which are
+other listeners that forward the stream. But a listener that finds no relay can only poll for new
+slots, and its status reports reach nobody. The archive that rejected it is then the only place
+where the problem can be seen.
 
 This module does no I/O: the caller passes in the time, in seconds.
 """

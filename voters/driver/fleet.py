@@ -1,10 +1,21 @@
 """Keeps thousands of clients from overwhelming the voters by reconnecting at the same time.
 
 A TLS handshake costs a voter as much as dozens of lease renewals. If thousands of clients connect
-together, their leases expire while they wait. So in a *fleet*, which is 256 or more clients of one
-voter, a driver avoids handshakes. Its *patience* is how long it waits for an unresponsive leader,
-and a *crowd* is a surge of clients that are queuing for a handshake. Rules
-(docs/internals/protocol.md, "Fleets"):
+together, their leases expire while they wait. So when a voter has many clients, they avoid
+handshakes. Those that renew leases open connections in advance, and all wait longer before they
+give up on a leader that may only be busy.
+
+The code and the rules use these terms:
+
+- A *fleet* is 256 or more clients of one voter.
+- A *crowd* is a surge of clients that are queuing for a handshake.
+- A voter or a connection is *silent* while the client is waiting for a response and gets none.
+- *Patience* is how long a client waits for a silent leader. If there are signs that the leader is
+  only busy, the client *stays* connected to it for longer.
+- A connection *leads nowhere* if it looks open but no longer reaches the voter, for example because
+  a proxy has lost its own connection to that voter.
+
+The rules are (see also docs/internals/protocol.md, "Fleets"):
 
 - FL1. Silence closes no connection: the search for the leader also asks on the silent one. This is
   the only rule that applies outside a fleet.

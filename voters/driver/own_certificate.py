@@ -1,4 +1,6 @@
-"""A client's own certificate: reloading after a renewal, and logging warnings about the expiry."""
+"""Reloads a client's own certificate after it has been renewed, and logs a warning while it is due
+for renewal.
+"""
 
 from __future__ import annotations
 

@@ -1,13 +1,17 @@
 """Decides when to send, resend or replace a session's commands, so that they apply once and in
 order.
 
+A client can have many commands in flight, and any of them may be rejected or lost. It numbers the
+commands of a session, and the voters apply them only in the order of these *sequence numbers*. If
+an earlier number is missing, the voters respond with GAP and apply nothing: the command was
+committed *behind a gap*. To fill a gap, the client can send a SKIP, which uses up a number and does
+nothing else.
+
+Each transmission of a command is called a *copy*. A copy *bounces* if the reply requires the
+command to be sent again. A command is *given up* when its caller stops waiting for it.
+
 The pipeline also decides what a client may report about a command: that it is done, that it
 definitely was not proposed, or that its outcome is unknown. It uses no sockets, clocks or tasks.
-
-The voters apply a session's commands only in the order of their sequence numbers. If an earlier
-number is missing, they respond with GAP and apply nothing. A SKIP uses up a number and does nothing
-else. A *copy* is one transmission of a command, and it *bounces* if the reply requires the command
-to be sent again.
 
 Rules, each tested in tests/voters/driver/test_pipeline.py:
 

@@ -1,12 +1,19 @@
 """Detects connection surges at a voter's client port, so that they do not cause leases to expire.
 
 When many clients reconnect together, they queue for TLS handshakes, and a client in that queue
-cannot renew its lease. The code calls a small surge a *crowd* (CROWD connections). A *fleet* is
-FLEET clients or more. A *late holder* is a client of a fleet that comes back late to renew its
-lease, and a *turn* is one iteration of the voter's loop. This module does no I/O: callers pass in
-the time.
+cannot renew its lease. So during a surge, the leader postpones the expiry of leases. This module
+does no I/O: callers pass in the time.
 
-Rules (docs/internals/protocol.md, "Fleets"; the client's are in ``voters.driver.fleet``):
+The code and the rules use these terms:
+
+- A *crowd* is a small surge: at least CROWD connections are waiting for a handshake.
+- A *fleet* is FLEET clients or more.
+- A *late holder* is a client in a fleet that renews its lease late. Several of them suggest that
+  more clients are still trying to reconnect.
+- A *turn* is one iteration of the voter's loop. It spends a limited time on each queue of requests.
+
+These are the voter's rules. The client's rules are in ``voters.driver.fleet``, and
+docs/internals/protocol.md explains both under "Fleets".
 
 - FL6. In a fleet, renewals wait for the next regular heartbeat round (``Leadership.next_round``).
 - FL7. No lease ends while a fleet waits to connect, or while its late holders are still coming
@@ -17,7 +24,9 @@ Rules (docs/internals/protocol.md, "Fleets"; the client's are in ``voters.driver
   While the fleet waits to connect or comes back late, so does the time for any other queue, and a
   turn ends fewer leases.
 
-Anybody can open connections, without a certificate. So FL7 and FL8 each have a time limit.
+FL7 and FL8 each have a time limit, because anybody can open connections, even without a
+certificate. Otherwise, a steady flood of connections could keep a dead client's lease alive
+indefinitely.
 """
 
 from __future__ import annotations

@@ -1,7 +1,12 @@
 """Stops a voter from taking part in a cluster that runs a different state machine.
 
+All voters must run the same state machine (*machine* for short), but an operator can start a voter
+with the wrong one. So voters tell each other their machine's name when they connect. Voters with
+different machines ignore each other, and a voter stops once it is clear that its own machine is the
+wrong one.
+
 A voter is *settled* once it knows that it runs the same machine as the cluster. Only then does it
-write the machine's name to disk, so starting it with the wrong machine leaves no trace. The rules:
+write the machine's name to disk, so starting it with the wrong machine leaves no trace.
 
 M1  A voter settles if the voter's own data shows the same machine, if a settled voter runs the same
     machine, or by taking part in the first election. That election needs every voter, so by M2 all

@@ -1,4 +1,9 @@
-"""Enforces a voter's trust rules for external CAs, and hands the stream keys to listeners."""
+"""Controls who may connect to a voter, and who may decrypt its stream.
+
+:class:`RuleCheck` enforces the cluster's *trust rules*, which say which certificates from external
+certificate authorities are accepted. :class:`KeyGiver` answers listeners' requests for the stream
+keys.
+"""
 
 from __future__ import annotations
 

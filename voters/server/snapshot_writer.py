@@ -1,4 +1,6 @@
-"""Writing snapshots in the background, in slices, so that commits continue meanwhile."""
+"""Decides when a voter takes a snapshot, and writes it in a background thread so that commits can
+continue.
+"""
 
 from __future__ import annotations
 

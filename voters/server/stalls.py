@@ -1,13 +1,17 @@
-"""Measures how long a voter has been waiting for a commit, for its disk, and for others' votes.
+"""Detects stalls, by measuring how long a voter has been waiting for a commit, for its own disk,
+and for the votes of other voters.
 
-Heartbeats are small and need no disk, so they may get through when proposals do not. A follower
-that misses proposals does not even fall behind, because it fetches the slots once the other voters
-have committed them. To detect this, the leader keeps the largest proposal that a follower has not
-answered, and resends it until the follower responds. This is safe, because any network may
-duplicate a message. If the follower has committed those slots in the meantime, it responds with a
-rejection, which equally shows that the proposal arrived.
+A follower can look healthy even though the leader's proposals are not reaching it. Heartbeats are
+small and need no disk, so they may still get through. The follower does not even fall behind,
+because it fetches the slots once the other voters have committed them.
 
-Times are counted in ticks, so that a pause of this voter is not blamed on another.
+To detect such a follower, the leader keeps the largest proposal that the follower has not answered,
+and resends it until there is a response. Resending is safe, because any network may duplicate a
+message. If the follower has committed those slots in the meantime, it rejects the proposal, which
+also shows that the proposal arrived.
+
+Time is counted in this voter's timer ticks, so that a pause of its own process is not blamed on
+another voter.
 """
 
 from __future__ import annotations

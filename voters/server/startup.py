@@ -1,7 +1,9 @@
-"""Starting a voter: recovery from disk, opening the ports, and running inside a context manager.
+"""Starts a voter: recovers its state from disk, opens its ports, and runs it inside a context
+manager.
 
-A voter that must stop permanently leaves a marker file in the data directory, which prevents a
-restart.
+Sometimes a voter must stop permanently, for example because its disk was rolled back and its
+journal is no longer the one that the cluster knows. It then leaves a marker file in its data
+directory, which prevents a restart.
 """
 
 from __future__ import annotations

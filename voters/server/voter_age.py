@@ -1,8 +1,11 @@
 """Computes how stale a voter's copy of the log may be, which is called its *age*.
 
-The voter passes this age on to followers and listeners. ``core.stream.freshness`` has the rules.
-Paxos counts time in ticks, but a voter that hangs does not tick, so this module records the real
-time of each recent tick. It does no I/O: the caller passes in the time.
+An age of 2 s means that the copy has every slot that was committed more than 2 s ago. The voter
+passes its age on to followers and listeners. ``core.stream.freshness`` has the rules.
+
+The Paxos algorithm counts time in timer ticks. Ticks alone would understate the age, because they
+stop while a voter hangs. So this module records the real time of each recent tick. It does no I/O:
+the caller passes in the time.
 """
 
 from __future__ import annotations

@@ -1,12 +1,15 @@
-"""Snapshot files of one voter.
+"""Stores a voter's snapshots, so that it can recover its state even after a crash or if a file is
+corrupt.
 
-A snapshot is a file ``<16 digits of the slot>.snapshot`` in the format of
-:mod:`trex_core.snapshot`. A file with such a name is always complete: the data is written under
-another name (``.writing``, ``.download``), synced and renamed, and then the directory is synced.
-The next start deletes files that a crash left unfinished. A corrupted file is renamed to
-``.damaged`` and never deleted. The previous snapshot is used instead, and the journal still has
-every slot after that snapshot. An older version of TRex treats an unknown format as damage, so each
-start checks the renamed files again and restores the names of intact files.
+Each snapshot is a file named ``<16 digits of the slot>.snapshot``, in the format of
+:mod:`trex_core.snapshot`. A file with such a name is always complete. The data is first written
+under a temporary name (``.writing`` or ``.download``) and synced. The file is then renamed, and the
+directory is synced. At startup, the voter deletes any temporary files that a crash left behind.
+
+A corrupt file is renamed to ``.damaged``, and is never deleted. The voter uses the previous
+snapshot instead, and the journal still has every slot after that one. An older version of TRex also
+renames an intact file if it does not know the format. So at each startup, the voter checks the
+``.damaged`` files again, and restores the names of those that are intact.
 
 The methods here block on the disk. While an event loop is running, call them in a thread.
 """

@@ -1,7 +1,11 @@
-"""Keeps a member registered on behalf of the agent.
+"""Keeps a member registered on behalf of ``trex agent``.
 
-In addition to what ``holder`` does, it can put an unlisted member back into service, and it can
-pass its state to the new program when the agent reloads with ``exec``.
+This module extends ``holder``, which does the same for ordinary programs, with two things that the
+agent needs:
+
+- It can put a member back into service after *unlisting* it, that is, after deliberately marking it
+  as down.
+- It can pass its state to the new program when the agent reloads with ``exec``.
 """
 
 from __future__ import annotations

@@ -1,11 +1,15 @@
-"""Decides what a member's holder writes to the cluster, and when it may write.
+"""Decides what a process writes to the cluster to keep a member registered, and when it is safe to
+write.
 
-The *holder* is the process that renews the member's lease and runs its health check. It records the
-results in the member's ``trex.*`` attributes, which are called *marks*.
+That process is the member's *holder*: it renews the member's lease and runs its health check. It
+records the results in the member's ``trex.*`` attributes, which are called *marks*.
 
-Only one process may hold a member's id at a time. A new holder therefore waits until the previous
-holder's lease is gone, and each write is a transaction that takes effect only if its conditions
-still hold. The functions here are pure, and follow these rules:
+Two processes may try to register the same member id, but only one may hold it at a time. A new
+holder therefore waits until the previous holder's lease is gone. Each write is a transaction that
+takes effect only if its conditions still hold. One condition is the *member's slot*, at which the
+member was last updated, so the write fails if the member has changed since the holder read it.
+
+The functions here are pure, and follow these rules:
 
 - H1. The marks say what the checks of the holder's own process have shown (``health``).
 - H2. A write compares the member's slot, that the holder's lease lives, and that the lease of the

@@ -1,11 +1,14 @@
-"""Derives a member's health from the results of its health check.
+"""Decides from the results of a member's health check whether the member is up, and if not, why it
+is down.
 
-The *holder* is the process that runs the check and writes the member's state. When the check takes
-a member down, the holder marks it as either *failing* or *stopped*. A failing member may still get
-requests if most of its ring looks unhealthy, but a stopped member never does. A *strict* member is
-one that must never get requests while it is down.
+The process that runs the check and writes the member's state is its *holder*. The holder records a
+member that is down in one of two ways:
 
-The check can keep a member stopped for one of four reasons:
+- A *failing* member may still get requests, if most of its ring looks unhealthy.
+- A *stopped* member never gets requests.
+
+A member that is configured as *strict* must never get requests while it is down. The check can keep
+a member stopped for one of four reasons:
 
 - *starting*: its check has not passed yet.
 - *overdue*: its check has still not passed after OVERDUE_S seconds.
@@ -13,7 +16,9 @@ The check can keep a member stopped for one of four reasons:
 - *out of order*: its port is closed, its server has crashed or failed to start, or it is strict and
   its check fails in another way.
 
-The functions here are pure, and follow these rules, in which ``failures`` is a setting:
+The functions here are pure, and follow the rules below. In them, ``failures`` is a setting, and a
+*refusal* is a refused connection. The *error* is the text that tells operators why the member is
+down. A change to it is *lasting* once several checks in a row have shown it.
 
 - C1. A member comes up after one pass, and goes down after ``failures`` failures in a row.
 - C2. Until its process has passed once, a member is starting. After OVERDUE_S it is overdue.

@@ -1,4 +1,6 @@
-"""Following a listener's HTTP port: the server-sent events of ``/v1/changes``."""
+"""Watches for changes through a listener's HTTP port, by reading the server-sent events of
+``/v1/changes``.
+"""
 
 from __future__ import annotations
 

@@ -1,19 +1,21 @@
-"""Raising the cluster's feature level, on the leader's side.
+"""Lets the leader raise the cluster's feature level, but only when that is safe.
 
-A command of a new feature level stops every node that does not know that level. So the leader
-raises the level with a special command, and only in two cases:
+The *feature level* determines which commands the cluster accepts. A node stops if it meets a
+command from a level that its version does not support. So the leader raises the level, with a
+special command, in only two cases:
 
-- An admin requests the raise, and every voter and every known listener supports the level.
-  Otherwise the refusal names the nodes that do not, and what to do.
-- The cluster is new. The first election needs every voter, so the first leader knows the level that
-  all support, and records that level in the first slot (``Config.level``). Any leader raises the
-  cluster to that level before doing anything else, so a crash in between does no harm. The first
-  slot of an older cluster has no level, so an admin has to raise that cluster.
+- An admin requests it, and every voter and every known listener supports the new level. Otherwise,
+  the leader rejects the request, and says which nodes do not support the level and what to do.
+- The cluster is new. Every voter takes part in the first election, so the first leader knows which
+  level they all support, and records it in the first slot (``Config.level``). Every leader raises
+  the cluster to the recorded level before doing anything else, so a crash between the two steps
+  does no harm. An older cluster has no level in its first slot, so an admin has to raise its level.
 
-The level of a service is raised only on request, when all voters and read replicas know that level.
-If a request names both levels and one of them is refused, neither is raised.
+A service (a user's replicated class) has a separate level. It is raised only on request, when all
+voters and read replicas support it. If a request asks to raise both levels and one is rejected,
+neither is raised.
 
-Proposals are returned as events, and the voter's loop applies them.
+This module returns its proposals as events, which the voter's loop passes to the Paxos algorithm.
 """
 
 from __future__ import annotations

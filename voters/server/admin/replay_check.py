@@ -1,8 +1,12 @@
 """Checks that commands produce the same results when they are replayed after a restart.
 
-Only results that come from a user's code are compared, and the messages of exceptions are ignored.
-Changed code could return the same results and still produce a different state, so replaying with
-changed code always causes a warning.
+A restarted voter rebuilds its state by replaying the log since its last snapshot. If a user's state
+machine has been edited, or is not deterministic, the replay may produce a different state. So the
+voter records a checksum of each result, and compares it during the replay. Only results that come
+from a user's code are compared, and the messages of exceptions are ignored.
+
+Edited code could return the same results and still produce a different state. So replaying with
+edited code always causes a warning.
 """
 
 from __future__ import annotations

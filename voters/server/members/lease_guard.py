@@ -1,12 +1,16 @@
-"""Stops a writer that is restricted to prefixes from revoking the leases of members outside them.
+"""Stops a client from revoking the lease of a member that it has no permission to change.
 
-Whichever port it uses, such a writer revokes a lease with a ``KvRevoke`` command that carries its
-prefixes. The state machine checks everything that is attached to the lease. But a *kept* member,
-one with a grace period, is not attached: it only records its lease in a ``trex.*`` attribute,
-called a *mark*. Revoking that lease would make another writer's member ``silent``.
+A client's writes can be restricted to certain prefixes. Whichever port it uses, such a client
+revokes a lease with a ``KvRevoke`` command that carries those prefixes, and the state machine
+checks them against everything that is attached to the lease.
 
-The check cannot be added to the state machine, because the result of a logged command must never
-change. So the leader rejects the command before proposing it.
+That check misses a member with a grace period (a *kept* member). Such a member is not attached to
+its lease, and only records the lease in a ``trex.*`` attribute (a *mark*). So the client could
+revoke the lease of a member outside its prefixes, which would put that member in the state
+``silent``.
+
+The state machine's check cannot be extended, because the result of a logged command must never
+change. Instead, the leader rejects the command before proposing it.
 """
 
 from __future__ import annotations

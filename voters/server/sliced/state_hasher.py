@@ -1,8 +1,13 @@
-"""Hashes the state between snapshots, so that voters detect divergence long before the next one.
+"""Hashes a voter's state, so that voters can detect that their states differ without waiting for
+the next snapshot.
 
-Two hashes can be compared only if they are for the same slot. So a voter hashes at slots that the
-other voters are likely to choose too: at the end of each *span*, a range of slots whose results are
-compared together, and while the cluster is idle. No file is written.
+Two hashes can be compared only if they are for the same slot. So a voter computes its hash at
+moments that the other voters are likely to choose too:
+
+- At the end of each *span*, which is a range of slots whose results the voters compare together.
+- While the cluster is idle.
+
+Unlike a snapshot, a hash writes no file.
 """
 
 from __future__ import annotations
