@@ -1,7 +1,8 @@
-"""The program that ``trex-listener run --etcd`` starts: see ``trex_paxos.etcd.process``.
+"""The entry point of the child process that serves etcd's API for ``trex-listener run --etcd``. The
+implementation is in ``trex_paxos.etcd.process``.
 
-This module must keep its name. During an upgrade, a running listener of an older version restarts
-its child from the new files.
+Do not rename this module. During an upgrade, a listener of the older version may still be running,
+and it uses this name to restart its child from the newly installed files.
 """
 
 import gc

@@ -1,4 +1,5 @@
-"""Sharing one replica between the listeners of an event loop.
+"""Lets listeners on the same event loop share one *replica*, the object that receives slots and
+applies them, so that this work is done only once.
 
 Each replica runs in its own task, until the last of its listeners is closed.
 """

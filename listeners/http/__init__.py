@@ -1,7 +1,7 @@
-"""The HTTP service of a listener. :func:`application` is for programs that mount the service.
+"""A listener's HTTP API. To serve it from your own ASGI program, use :func:`application`.
 
-Start reading at ``app.py``, which lists the routes. ``service.py`` is the process that serves them
-beside ``trex-listener``.
+Start reading at ``app.py``, which lists the routes. ``service.py`` is the child process that serves
+them for ``trex-listener``.
 """
 
 from typing import TYPE_CHECKING

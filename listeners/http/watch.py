@@ -1,8 +1,8 @@
-"""Waiting for changes on behalf of HTTP requests.
+"""Lets many HTTP requests wait for changes to the state at little cost.
 
-One task reads all changes and wakes the requests that they affect. Hundreds of clients may wait for
-something that rarely changes, in a cluster that is always busy. If each request read the changes
-itself, the requests would use a whole processor.
+Hundreds of clients may be waiting for something that rarely changes, in a cluster that is always
+busy. If each request examined every change itself, the requests would use a whole CPU core. So a
+single task reads all changes, and wakes the requests that they affect.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
 """Detects whether the leader receives a listener's multicast datagrams.
 
-A network may forward multicast in only one direction. To reveal this, the leader's heartbeats cycle
-through the listeners, and *echo* the newest report of each together with its age. If a listener has
-sent several reports, and whole cycles then pass without an echo of any of them, the leader is not
-receiving them.
+A network may forward multicast in only one direction, so a listener that receives the stream cannot
+assume that its own status reports arrive. To let it check, the leader *echoes* the reports: its
+heartbeats cycle through all listeners, and repeat each one's newest report together with that
+report's age.
+
+A listener concludes that the leader is not receiving its datagrams if it has sent several reports,
+and whole cycles then pass without an echo of any of them.
 
 This module does no I/O: the caller tells it what is sent and received, and passes in the time.
 """

@@ -1,7 +1,8 @@
-"""The interfaces between a listener and its network: the stream, the archives, and serving other
-listeners.
+"""Defines the interfaces through which a listener uses the network: to receive the stream, to fetch
+missed slots, and to serve other listeners.
 
-``receiver`` has the real implementation. Another implementation can play a recording to a listener.
+``receiver`` implements them with real sockets. A different implementation could, for example, play
+a recording to a listener.
 """
 
 from __future__ import annotations

@@ -1,16 +1,20 @@
-"""Lets a listener serve other listeners: catch-up from memory, repairs, and the unicast stream.
+"""Lets a listener act as a *relay*, which serves other listeners in place of the voters.
 
-Cached log entries are served over TLS, to any client whose certificate allows it to receive the
-stream. Each response ends at a tip that a voter has signed, so clients do not have to trust this
-listener. A request for older entries or for a snapshot gets the response "ask another", because the
-voters have that data. Every request gets a response.
+A relay offers three things:
 
-A *tip* is a slot with the hash chain of the log up to that slot. *Followers* here are other
-listeners, which get the stream as received by this listener (``runtime.net.fanout``).
+- Catch-up. It serves the log entries that it has cached in memory, over TLS, to any client whose
+  certificate allows it to receive the stream. Each response ends at a *tip* (a slot and the log's
+  hash at that slot) that a voter has signed, so clients do not have to trust the relay. Every
+  request gets a response. For older entries or a snapshot, the response is "ask another node",
+  because the voters have that data.
+- Repairs. It resends slots by multicast to listeners that have missed them.
+- The stream. It forwards the stream by unicast, as it was received, to other listeners, which are
+  called its *followers* (``runtime.net.fanout``).
 
-Limits keep the cost low: CONNECTIONS_MAX connections with one request each at a time,
-HANDSHAKES_PER_S handshakes a second, BYTES_PER_S for all answers together, and FOLLOWERS_MAX
-followers in addition. Multicast repairs have the repair cache's own rate limit.
+Limits keep the cost low. A relay serves at most CONNECTIONS_MAX connections, each with one request
+at a time, and at most FOLLOWERS_MAX followers in addition. It starts at most HANDSHAKES_PER_S
+handshakes a second, and all responses together are limited to BYTES_PER_S. Multicast repairs have a
+separate rate limit, in the repair cache.
 """
 
 from __future__ import annotations

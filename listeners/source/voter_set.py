@@ -1,10 +1,14 @@
 """Tracks which voters a listener knows of, with their addresses and signing keys.
 
-There are two sources: the log, and the listener's files (the cluster file and keys.toml). The files
-may be older or newer than the listener's position in the log. Once a voter has appeared in the log,
-only the log decides whether it votes, and with which key. For any other voter the files apply,
-because a listener that starts with current files first reads slots from a time when the voters were
-different. If none of these voters responds, see ``detours``.
+The voters can change over time, and a listener learns about them from two sources: the log, and its
+own files (the cluster file and keys.toml). The two can disagree, because the files may be older or
+newer than the listener's position in the log. The listener resolves this for each voter:
+
+- Once the voter has appeared in the log, only the log decides whether it votes, and with which key.
+- Until then, the files decide. A listener that starts with up-to-date files needs this, because it
+  first reads old slots, from a time when the voters were different.
+
+``detours`` handles the case in which none of these voters responds.
 
 A listener's child process also receives a list of voters from its parent, and treats them like the
 voters in its own files.

@@ -1,10 +1,12 @@
-"""The names that a user's query may use. Everything else is refused.
+"""The allowlists of functions, tables and other names that a user's SQL query may use. A query that
+uses any other name is rejected.
 
-A function belongs here if the function only computes a value or reads the catalog. The function
-must not write, open a file, change a setting, take a pointer or internal state as data, or run text
-as SQL. A macro or a view belongs here if everything in its definition belongs here.
-``tests/listeners/sql/test_allowed.py`` lists the rest with reasons, and fails if DuckDB has a name
-that is in neither place.
+Add a function only if it does nothing but compute a value or read DuckDB's catalog. It must not
+write, open a file, change a setting, take a pointer or internal state as data, or run text as SQL.
+Add a macro or a view only if everything in its definition is allowed.
+
+``tests/listeners/sql/test_allowed.py`` lists the names that are deliberately left out, with the
+reasons. That test fails if DuckDB has a name that is listed neither there nor here.
 """
 
 from __future__ import annotations

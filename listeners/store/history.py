@@ -1,13 +1,14 @@
-"""Tracks which slots ``commits`` and ``history`` cover, and builds SQL to trim them or record a
-gap.
+"""Tracks which slots a listener has in its SQL tables ``commits`` and ``history``. It also builds
+the SQL statements that delete old slots from these tables, or record that some are missing.
 
-The two tables are complete from ``history_from_slot`` onwards. If a listener was offline for longer
-than the voters keep their log, it cannot fetch the slots that it missed. It keeps its older rows,
-and records them as an *earlier stretch* that is followed by a *gap*.
+The two tables are complete from the slot ``history_from_slot`` onwards, but may have gaps before
+it. If a listener was offline for longer than the voters keep their log, it cannot fetch the slots
+that it missed. It records those slots as a *gap*, and keeps its older rows, which the code calls an
+*earlier stretch*.
 
-A query about a past slot works backwards from the present state. To cross a gap, it needs the
-difference between the states at the two ends. If both states were known, that difference is stored
-as the gap's *bridge*.
+A query about a past slot starts from the present state and undoes the later changes. To get past a
+gap, it needs the difference between the states before and after the gap. If the listener knew both
+states, it has stored that difference, which is called the gap's *bridge*.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Defines the SQL macro ``slot_at``, which finds the slot for a given time.
 
-DuckDB substitutes a macro's argument into its body. If the argument is a column such as ``time``,
-it would then refer to the body's own column of that name. To prevent this, the macro uses its
-argument only once, in a place where no column is in scope.
+The macro has to avoid a name clash. DuckDB expands a macro by substituting the argument into its
+body. If a user passes a column named ``time``, for example, that name could then refer to the
+``time`` column of a table that the macro itself reads. So the macro uses its argument only once, in
+a place where none of its own columns is in scope.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""The store's writer, which stores applied slots in batches, while the listener continues."""
+"""Writes the slots that a listener has applied to its DuckDB file, in batches and in a background
+thread, so that the listener can keep applying new slots.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
 """Checks a caller's permissions before a listener's child process makes a request on its behalf.
 
-The voters see only the child's certificate. So the child itself checks the caller's permissions,
-called its *grant*, and a request must be allowed for both of them. A caller that is identified by
-neither a certificate nor a user's login has the grant None, and gets the child's permissions.
+The voters cannot check the caller, because they see only the child's certificate. So the child does
+it, and a request succeeds only if both the caller and the child are allowed to make it.
+
+The code calls a set of permissions a *grant*. If neither a certificate nor a login identifies the
+caller, its grant is None, and it gets all of the child's permissions.
 """
 
 from __future__ import annotations
