@@ -9,6 +9,7 @@ a repetition continues it without asking for a confirmation again.
 from __future__ import annotations
 
 import hashlib
+import os
 import shlex
 import shutil
 import time
@@ -152,8 +153,12 @@ def _create_cluster(
             raise RepairError(difference)
         say(f"Warning: {difference} The new cluster gets the voters of the file.")
     reasons = remains.objections(left, given[0] if request.is_restore else None)
-    if request.is_restore and not reasons:
-        reasons = remains.objections_to_backup(cluster, given[0])
+    hourly_slot = remains.hourly_backup_slot() if request.is_restore else 0
+    if request.is_restore and hourly_slot > given[0].slot:
+        reasons.append(
+            f"{os.environ['APP']} has an hourly backup that is newer than this one. Unless you "
+            "want the older data, or that machine was stolen, run fetch_backup."
+        )
     for host in dict.fromkeys(cluster.voters[number].host for number in left.journals):
         reasons += server.objections_to(host, cluster)
     refuse_unless_confirmed(cluster.id, reasons)
@@ -174,7 +179,7 @@ def _create_cluster(
         options = [word for seed in seeds for word in ("--seed", seed.absolute())]
         options += ["--accept-loss"] if request.accepts_loss else []
         # If ~/trex/cluster is an outdated copy, only the servers know of later recoveries.
-        options += ["--after-slot", str(remains.highest_known_slot(left, draft))]
+        options += ["--after-slot", str(remains.highest_known_slot(left, draft, hourly_slot))]
         trex.run("init", work / "new", "--like", files.CLUSTER, "--scripted", *options)
 
     # The old text is kept for its comments. `trex init` has changed nothing else.

@@ -92,12 +92,11 @@ def objections(remains: Remains, backup: trex.Snapshot | None) -> list[str]:
     return reasons
 
 
-def objections_to_backup(cluster: ClusterFile, backup: trex.Snapshot) -> list[str]:
-    """Why ``backup`` should not be restored, although no voter has newer data."""
+def hourly_backup_slot() -> int:
+    """The slot of the newest hourly backup, or 0 if there is none. The cluster's id is not
+    compared, because the backup has another id if ~/trex/cluster is an outdated copy."""
     with tempfile.TemporaryDirectory(dir=files.HOME) as directory:
-        if any(each.slot > backup.slot for each in _hourly_backup(cluster, Path(directory))):
-            return ["There is an hourly backup that is newer than this one. Run fetch_backup."]
-    return []
+        return max((each.slot for each in _hourly_backup(Path(directory))), default=0)
 
 
 def _slot_of(snapshot: str) -> int:
@@ -110,16 +109,17 @@ def _newest_snapshot_slot(remains: Remains) -> int:
     return max((slot for slot in slots if slot % on_server.LIFE_SLOTS), default=0)
 
 
-def highest_known_slot(remains: Remains, draft: ClusterFile) -> int:
-    """The highest slot that the operator has named, or that a snapshot has on the machines that
-    ``draft`` keeps, and so trusts."""
+def highest_known_slot(remains: Remains, draft: ClusterFile, hourly_slot: int) -> int:
+    """The highest slot that the operator has named, or that a snapshot or the hourly backup has
+    on a machine that the new cluster keeps, and so trusts."""
     named = os.environ.get("TREX_INIT_AFTER_SLOT") or "0"
     if not named.isdecimal():
         raise RepairError(f"TREX_INIT_AFTER_SLOT must be a slot number, not {named!r}.")
     hosts = {each.host for each in draft.voters.values()}
     voters = remains.cluster.voters
     kept = (journal for number, journal in remains.journals.items() if voters[number].host in hosts)
-    return max([int(named), *(_slot_of(path) for journal in kept for path in journal.snapshots)])
+    slots = [_slot_of(path) for journal in kept for path in journal.snapshots]
+    return max(int(named), hourly_slot if _is_backup_machine_trusted() else 0, *slots)
 
 
 @contextmanager
@@ -157,7 +157,7 @@ def salvage(remains: Remains, given: Sequence[trex.Snapshot], directory: Path) -
                 continue
         others += _newest_snapshot(voter, journal, directory)
     # A survivor may have been down for days, so the hourly backup can be newer than all of them.
-    others += _hourly_backup(cluster, directory)
+    others += [each for each in _hourly_backup(directory) if each.cluster_id == cluster.id]
 
     newest = max(others, key=lambda each: each.slot, default=None)
     reached = max((each.slot for each in salvaged), default=0)
@@ -170,16 +170,20 @@ def salvage(remains: Remains, given: Sequence[trex.Snapshot], directory: Path) -
     return list(dict.fromkeys(each.path for each in (*salvaged, *extra)))
 
 
-def _hourly_backup(cluster: ClusterFile, directory: Path) -> list[trex.Snapshot]:
-    """Fetch the newest backup of ``cluster``, if there is one."""
-    if all(each.host != os.environ.get("APP") for each in machines.read()):
-        return []  # the operator has left that machine out, so it may be in a thief's hands
+def _is_backup_machine_trusted() -> bool:
+    """False if the operator has left that machine out, because a thief may have it."""
+    return any(each.host == os.environ.get("APP") for each in machines.read())
+
+
+def _hourly_backup(directory: Path) -> list[trex.Snapshot]:
+    """Fetch the newest hourly backup, if there is one."""
+    if not _is_backup_machine_trusted():
+        return []
     try:
-        backup = backups.download(None, directory / "hourly.backup")
+        return [backups.download(None, directory / "hourly.backup")]
     except RepairError as error:
         say(f"Continuing without an hourly backup: {error}")
         return []
-    return [backup] if backup.cluster_id == cluster.id else []
 
 
 def _newest_snapshot(voter: Voter, journal: server.Journal, directory: Path) -> list[trex.Snapshot]:

@@ -397,10 +397,26 @@ def check_an_outdated_backup_is_refused_and_the_operators_slot_counts(operator):
     back_up(operator)
     for voter, host in (THREE | {3: "trex6"}).items():
         operator.lose_disk(voter, host)
-    operator.refused(RESTORE, "an hourly backup that is newer")
+    operator.refused(RESTORE, "app1 has an hourly backup that is newer")
+    with operator.unreachable("trex1", "trex2"):  # another objection must not hide this one
+        operator.refused(RESTORE, "app1 has an hourly backup that is newer")
     operator.do(f"export TREX_INIT_AFTER_SLOT={100 * LIFE_SLOTS}\n{FETCH}{RESTORE}")
     assert operator.data()["shape"] == "oval"
     assert operator.put("shape", "long") > 100 * LIFE_SLOTS
+
+
+def check_the_backup_of_a_later_cluster_counts_for_an_outdated_directory(operator):
+    token = operator.put("shape", "thin")
+    back_up(operator)
+    for voter, host in (THREE | {3: "trex6"}).items():
+        operator.lose_disk(voter, host)
+    operator.on(
+        OWN, 'cd ~/trex && mv cluster lost && mv "$(ls -d old-*-cluster | tail -1)" cluster'
+    )
+    anyway = operator.refused(RESTORE, "app1 has an hourly backup that is newer")
+    operator.do(f"{anyway} {RESTORE}")
+    assert operator.data()["shape"] == "oval"
+    assert operator.put("shape", "wide") > token + LIFE_SLOTS // 2
 
 
 @pytest.mark.full
@@ -410,6 +426,7 @@ def test_a_recovery_finds_the_newest_data_and_survives_the_loss_of_another_machi
         check_a_newer_backup_is_added_to_a_stale_survivor(operator)
         check_a_machine_is_replaced_halfway_through_a_restore(operator)
         check_an_outdated_backup_is_refused_and_the_operators_slot_counts(operator)
+        check_the_backup_of_a_later_cluster_counts_for_an_outdated_directory(operator)
 
 
 def check_another_name_for_a_voters_machine_is_refused(operator):
