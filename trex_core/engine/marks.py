@@ -2,10 +2,10 @@
 is copied to another voter (guarantee P12 in ``__init__``).
 
 A copy of a diverged state is just as wrong as the original, so the finding must travel with the
-state. When two states are compared, each keeps a record of the outcome, called a *mark*. The two
-records mirror each other, and are called the opposite *sides* of the mark. A voter stores its
-marks, and sends them along with its hashes and its snapshots. Whether two voters differ is decided
-by the newest mark of which they hold opposite sides.
+state. When two states are found to differ, or later to be equal again, each keeps a record of that
+finding, called a *mark*. The two records mirror each other, and are called the opposite *sides* of
+the mark. A voter stores its marks, and sends them along with its hashes and its snapshots. Whether
+two voters differ is decided by the newest mark of which they hold opposite sides.
 
 For example, voters 1 and 2 both find that they differ from voter 3. A new voter that copies voter
 3's state inherits its marks, and so also differs from 1 and 2. A new voter that copies voter 1's

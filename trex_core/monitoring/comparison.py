@@ -4,7 +4,7 @@ slots.
 A difference is reported until the two replicas' states are found equal, at the slot of the
 difference or a later one. If the results of commands differed, the newest results must match too,
 unless one of the replicas has restarted since. Voters keep sending their findings to each other, so
-a voter cannot forget a difference by restarting.
+a voter that restarts learns again from the others that it differs.
 
 When voters differ, the majority is not always right. Restoring a state from a snapshot may lose
 data, and every voter that has restored it may have lost the same data. So a majority overrules a

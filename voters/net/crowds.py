@@ -1,8 +1,9 @@
 """Detects connection surges at a voter's client port, so that they do not cause leases to expire.
 
 When many clients reconnect together, they queue for TLS handshakes, and a client in that queue
-cannot renew its lease. So during a surge, the leader postpones the expiry of leases. This module
-does no I/O: callers pass in the time.
+cannot renew its lease. So during a large surge, the leader postpones the expiry of leases. A small
+surge has that effect only shortly after an election. This module does no I/O: callers pass in the
+time.
 
 The code and the rules use these terms:
 

@@ -1,4 +1,4 @@
-"""Controls who may connect to a voter, and who may decrypt its stream.
+"""Controls which external certificates a voter accepts, and who gets the keys to its stream.
 
 :class:`RuleCheck` enforces the cluster's *trust rules*, which say which certificates from external
 certificate authorities are accepted. :class:`KeyGiver` answers listeners' requests for the stream

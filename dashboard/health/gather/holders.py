@@ -1,9 +1,9 @@
 """Finds members that are still registered although the process that registered them is gone.
 
 A member with a grace period (a *kept* member) stays registered after its lease has expired or been
-released. The member's ``trex.*`` attributes (its *marks*) still name the old lease, even after a
-clean stop, so they do not show whether the process is alive. This module therefore asks the cluster
-whether that lease still exists.
+released. The member's ``trex.*`` attributes (its *marks*) may still name the old lease, even after
+a clean stop, so they do not show whether the process is alive. This module therefore asks the
+cluster whether that lease still exists.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Suppresses repeated log lines, so that a persistent fault does not fill the log.
 
-The first BURST occurrences of a line are written as usual. After that, the line is written every
-AGAIN_S seconds, with the number of occurrences in the field ``repeated``.
+The first BURST occurrences of a line are written as usual. Later ones are counted, and the line is
+written every AGAIN_S seconds. Its field ``repeated`` then has the number of occurrences since it
+was last written.
 
 A repeated line may also be written sooner, for two reasons:
 

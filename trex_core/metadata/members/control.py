@@ -1,12 +1,15 @@
-"""Decides what the leader must write to keep a member's status correct. For example, it marks a
-member as down when its process stops renewing its lease, and removes it after its grace period.
+"""Decides what the leader must write to keep a member's status correct. For example, if a member
+has a grace period, the leader marks it as down when its lease expires, and removes it once that
+period is over.
 
-This applies to members with a health check or a grace period. The rules below use these words:
+This module applies to members with a health check or a grace period. The rules below use these
+words:
 
 - *Marks* are the ``trex.*`` attributes that record such a member's status.
 - A member's *holder* is the process that renews its lease.
 - A *kept* member has a grace period (*grace time*), so it outlives its holder. It is *silent* if it
-  is down because the holder's lease has ended, and *stopped* after a clean stop.
+  is down because the holder's lease has ended, and *stopped* if the holder has taken it out of
+  service, for example at a clean stop.
 - A *step* is one command that the leader proposes. It is conditional on the *member's slot*, which
   is the slot in which the member was last written.
 
