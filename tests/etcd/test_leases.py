@@ -216,7 +216,7 @@ async def test_a_lease_of_trex_that_is_shorter_than_a_second_does_not_look_gone(
 
 async def test_voters_that_may_not_know_the_question_are_not_asked(here, monkeypatch):
     monkeypatch.setattr(drivers, "LEASE_QUERY_LEVEL", 1000)
-    with pytest.raises(Rejected, match="time of a lease needs feature level 1000"):
+    with pytest.raises(Rejected, match="a lease, the cluster needs feature level 1000"):
         await drivers.lease_left_ms(here.keyspace.driver, 1, PATIENT_S)
 
 
