@@ -71,7 +71,8 @@ def test_a_family_without_a_table_is_left_out(monkeypatch):
 COUNT_ENTRIES = """
 import socket, subprocess
 from trex_paxos.dashboard.health.gather.neighbours import _exempt
-commands = ["link add one up type veth peer name two"]
+# Without a carrier, the kernel soon flushes the entries that are not permanent.
+commands = ["link add one up type veth peer name two", "link set two up"]
 for host in range(900):  # more than fit into one answer of the kernel
     state = ("permanent", "stale extern_learn", "permanent")[host % 3] if host > 2 else "stale"
     address = f"10.0.{host // 250}.{host % 250 + 1}"
