@@ -11,11 +11,21 @@ import sys
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
+import hypothesis
 import pytest
 
 from tests.tiers import FixtureClock, TimeRecorder, extend_time_limits, has_quick_tests, mark_tiers
 
 pytest_plugins = ["trex_paxos.testing.plugin"]  # also where its entry point is not installed
+
+# By default, Hypothesis fails a test whose examples are slow, as they are on any busy machine.
+hypothesis.settings.register_profile(
+    "untimed",
+    hypothesis.settings.default,
+    deadline=None,
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],
+)
+hypothesis.settings.load_profile("untimed")
 
 ROOT = Path(__file__).parent.parent
 COMPUTES_S = 1800

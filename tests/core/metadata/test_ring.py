@@ -306,7 +306,8 @@ DEFAULTS = {"replication_factor": "3", "spread": "zone", "tokens_per_weight": "8
 
 @pytest.mark.parametrize("share", [0, 8])
 @settings(
-    max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
+    max_examples=150,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(batches=st.lists(st.lists(edits, min_size=1, max_size=3), max_size=8))
 @example(

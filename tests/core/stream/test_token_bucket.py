@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from trex_paxos.core.stream.token_bucket import TokenBucket
@@ -44,7 +44,6 @@ def test_without_capacity_each_token_is_waited_for():
         assert bucket.debt_s == 0.25
 
 
-@settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(st.tuples(st.integers(0, 64), st.integers(0, 30))))
 def test_it_never_gives_more_than_capacity_and_rate_allow(steps):
     bucket, now_s, taken = TokenBucket(8, 10), 0.0, 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
@@ -129,7 +129,6 @@ def test_a_share_returns_by_steps_after_rests_that_grow():
 # --- the assignment -------------------------------------------------------------------------------
 
 
-@settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.data())
 def test_limits_hold_and_a_second_plan_changes_nothing(data):
     names = numbered(data.draw(st.integers(1, 12)))
