@@ -18,7 +18,7 @@ from trex_paxos.partitions.client import owning, runs, worker
 from trex_paxos.partitions.client.partition import Partition
 from trex_paxos.partitions.core import failures
 from trex_paxos.testing import open_cluster
-from trex_paxos.voters import Behind, Fenced, Rejected, do
+from trex_paxos.voters import Behind, Fenced, Rejected, connect, do
 from trex_paxos.voters.client import crowd_waits
 from trex_paxos.voters.client.base import keeper_of
 
@@ -239,6 +239,25 @@ async def test_a_worker_joins_again_after_its_lease_has_ended(client, crew):
         await until_async(lambda: len(crew.starts) == 4)
         await crew.reaches(a=2)
         assert all(first.partitions[name] > token for name, token in old.items())
+
+
+async def test_a_worker_whose_client_is_closed_stops_and_says_why(cluster, crew, caplog):
+    may_close = anyio.Event()
+
+    async def keep_client_open(task_status):
+        async with connect(cluster.config_path, cluster.credentials()) as client:
+            task_status.started(client)
+            await may_close.wait()
+
+    async with anyio.create_task_group() as tasks:
+        client = await tasks.start(keep_client_open)
+        async with crew.worker(client, "a", count=2) as first:
+            await crew.reaches(a=2)
+            may_close.set()
+            await crew.reaches()
+            await until_async(lambda: first.error is not None, 50)
+    (loss,) = (each for each in caplog.messages if each.startswith("client.worker.lost"))
+    assert "its client was closed" in loss
 
 
 async def test_a_grant_that_arrives_with_the_loss_of_the_lease_blocks_nothing(

@@ -202,7 +202,8 @@ class _Membership:
                 self._leases[lease_id] = list(self._runs.by_name)
                 self._presence = None
                 self._news.set()
-        self.worker.error = Fenced("its lease has ended, or was not renewed in time")
+        why = "its lease has ended, or was not renewed in time"
+        self.worker.error = Fenced("its client was closed" if self._keeper.is_closed else why)
         self._log(logging.WARNING, "client.worker.lost", why=self.worker.error)
 
     async def _work_on(self, lease: HeldLease, presence: Presence, presence_slot: int) -> None:
