@@ -11,21 +11,11 @@ import sys
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
-import hypothesis
 import pytest
 
 from tests.tiers import FixtureClock, TimeRecorder, extend_time_limits, has_quick_tests, mark_tiers
 
 pytest_plugins = ["trex_paxos.testing.plugin"]  # also where its entry point is not installed
-
-# By default, Hypothesis fails a test whose examples are slow, as they are on any busy machine.
-hypothesis.settings.register_profile(
-    "untimed",
-    hypothesis.settings.default,
-    deadline=None,
-    suppress_health_check=[hypothesis.HealthCheck.too_slow],
-)
-hypothesis.settings.load_profile("untimed")
 
 ROOT = Path(__file__).parent.parent
 COMPUTES_S = 1800
@@ -59,10 +49,23 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
+def stop_timing_examples() -> None:
+    """By default, Hypothesis fails a test whose examples are slow, as on a busy machine."""
+    try:
+        from hypothesis import HealthCheck, settings
+    except ModuleNotFoundError:  # `just test-image-python` installs only the image's libraries
+        return
+    settings.register_profile(
+        "untimed", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    )
+    settings.load_profile("untimed")
+
+
 def pytest_configure(config: pytest.Config) -> None:
     """Register a marker and the plugins, and restore the signals that background jobs and ``nohup``
     ignore: the processes of the tests would inherit that."""
     config.addinivalue_line("markers", "computes: never waits, so load alone makes it long")
+    stop_timing_examples()
     if config.getoption("--record-times"):
         config.pluginmanager.register(FixtureClock())
         if not hasattr(config, "workerinput"):  # the workers of xdist report to one process
