@@ -437,3 +437,10 @@ class MemoryReads(ABC):
             age_s=None if age_ms < 0 else age_ms / 1000,
             failure=None if failure is None else f"{type(failure).__name__}: {failure}",
         )
+
+
+def status_after_close(listener: MemoryReads) -> ListenerStatus:
+    """The status of a listener that the caller has just closed. The caller knows that the state is
+    frozen, so this logs no warning."""
+    listener._has_warned_frozen = True  # noqa: SLF001
+    return listener.status
