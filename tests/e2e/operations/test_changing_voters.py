@@ -6,12 +6,12 @@ import json
 import shutil
 
 import anyio
-import msgspec
 
 from tests.e2e.harness import Ledger, LocalCluster, all_config, missing, write_for_ever
 from trex_paxos.core.cluster import parse_cluster
-from trex_paxos.core.wire.messages import Eras, StatusRequest, VoterRequest
+from trex_paxos.core.wire.messages import StatusRequest
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.voters.client.change_voters import _request
 from trex_paxos.voters.config import voter_paths
 from trex_paxos.voters.driver.connection import ask_voter
 from trex_paxos.voters.driver.driver import open_driver
@@ -51,12 +51,10 @@ class Changing(LocalCluster):
     async def change(self, driver, add=(), remove=()):
         """Have the leader change the voters; the eras once the new ones have fixed a slot."""
         new = [await self.status(voter) for voter in add]
-        seats, learned = tuple(each.seat for each in new), tuple(each.fixed for each in new)
-        known = (await driver.find_leader()).eras.now.slot
-        answer = await driver._ask(
-            lambda number: VoterRequest(number, known, seats, remove, learned), DEADLINE_S
-        )
-        return msgspec.msgpack.decode(answer.body, type=Eras)
+        seats = [(each.seat, each.fixed) for each in new]
+        era = (await driver.find_leader()).eras.now
+        # This asks again if the leader has just written the voters' addresses into the log.
+        return await _request(driver, seats, remove, era, DEADLINE_S)
 
 
 async def test_three_voters_become_five_and_three_others_while_clients_write(tmp_path):
