@@ -92,9 +92,9 @@ def test_old_values_come_back_but_leased_keys_and_newer_writes_are_left_alone(
         after |= {"app/rewritten": "good", "app/raced": "good"}
         assert values(client) == after | ({"app/retired": "old"} if source == "backup" else {})
 
-        restored = client.list("app")
+        restored = client.list("app").rows
         paste(settings, FIND, collect, PLAN, WRITE)
-        assert client.list("app") == restored, "repeating the procedure writes nothing"
+        assert client.list("app").rows == restored, "repeating the procedure writes nothing"
         lock.ensure()
     with client.lock("job") as later:
         assert later.token > max(lock.token, *(each.slot for each in restored))
