@@ -96,9 +96,11 @@ class Server:
         return until(self.post, every_s=0.2, explain=self.log)
 
     def fail_the_disk(self):
+        """Returns the answer to the request that makes the worker write."""
         resource.prlimit(self.worker(), resource.RLIMIT_FSIZE, (0, 0))
-        assert not self.post()
+        answer = self.post()
         until(lambda: "engine.voter.failed" in self.log(), explain=self.log)
+        return answer
 
     def wait(self):
         code = self.process.wait(SOON_S)
@@ -135,8 +137,9 @@ def server(tmp_path):
 def replaces_a_failed_worker_and_stops(server):
     records = file_format.read((server.folder / "voter-1").read_bytes()).records
     assert decode_snapshot(b"".join(read_records(records).snapshot)).machine == b"1", "the reload"
-    server.fail_the_disk()
-    assert server.count() == 3
+    # A delayed write may end the worker first. Its successor then answers, and that must count.
+    answer = server.fail_the_disk()
+    assert server.count() == (4 if answer else 3)
     assert server.stop() == 0
     assert server.log().count("engine.voter.failed") == 1
     assert "File too large" in server.log()
@@ -172,7 +175,7 @@ def test_uwsgi_reloads_and_replaces_a_failed_worker(server):
 def test_uvicorn_ends_with_its_voter_and_starts_again(server):
     server.start("uvicorn")
     assert server.count() == 1
-    server.fail_the_disk()
+    assert not server.fail_the_disk()
     assert server.wait() == 1
     server.start("uvicorn")
     assert server.count() == 2
