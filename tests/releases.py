@@ -24,6 +24,7 @@ VERSIONS = {
     "0.10.0": "20a1d86",
     "0.11.0": "a71bf85",
     "0.12.0": "13379e3",
+    "0.13.0": "cc30cd4",
 }
 """The commit of each later release, the oldest first. A new line extends the tests of upgrades."""
 _COMMITS = (FIRST, SECOND, *VERSIONS.values())
