@@ -139,6 +139,7 @@ def replaces_a_failed_worker_and_stops(server):
     assert decode_snapshot(b"".join(read_records(records).snapshot)).machine == b"1", "the reload"
     # A delayed write may end the worker first. Its successor then answers, and that must count.
     answer = server.fail_the_disk()
+    assert not answer or answer == 3
     assert server.count() == (4 if answer else 3)
     assert server.stop() == 0
     assert server.log().count("engine.voter.failed") == 1
