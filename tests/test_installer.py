@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import importlib.util
 import mmap
+import os
 import shutil
 import subprocess
 import sys
@@ -215,6 +216,36 @@ def test_a_file_of_the_operator_is_never_deleted(server, capsys):
     server.install("b", "c")
     assert [each.read_text() for each in server.versions.glob("*/notes")] == ["mine"]
     assert "not TRex's" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("is_link", [False, True])
+def test_etc_environment_keeps_its_mode_and_owner(server, is_link):
+    file = server.place / "managed" if is_link else server.script.VARIABLES
+    server.script.VARIABLES.unlink()
+    file.write_text("PASSWORD=secret\n")
+    file.chmod(0o600)
+    if is_link:
+        server.script.VARIABLES.symlink_to(file)
+    owner = (os.getuid() or 65534, os.getgid() or 65534)
+    os.chown(file, *owner)
+    server.install("b")
+    assert file.read_text() == "PASSWORD=secret\nTREX_CONFIG=/etc/trex/cluster.toml\n"
+    found = file.stat()
+    assert (found.st_mode & 0o777, found.st_uid, found.st_gid) == (0o600, *owner)
+
+
+@pytest.mark.parametrize("name", ["trex-voter@.service", "trex-voter@1.service"])
+@pytest.mark.parametrize("mask", [Path.touch, lambda file: file.symlink_to(os.devnull)])
+def test_a_masked_unit_stays_masked_and_is_not_stopped(server, name, mask):
+    file = server.script.UNITS / name
+    file.unlink(missing_ok=True)
+    mask(file)
+    for action in (server.install, server.back_from):
+        with pytest.raises(server.script.InstallError, match=f"masked unit: {UNIT}"):
+            action("b")
+    assert server.steps == []
+    server.script.install(server.wheels("b"), [])
+    assert (server.linked(), server.runs, file.read_text()) == ("b", "a", "")
 
 
 def test_a_command_finds_the_cluster_file_without_etc_environment(server):

@@ -91,14 +91,31 @@ def sync(*paths: Path) -> None:
 
 
 def write_whole(path: Path, text: str, mode: int = 0o644) -> None:
-    """Replace a file, so that a power failure leaves the old file or the new one."""
+    """Replace a file, so that a power failure leaves the old file or the new one. A new file gets
+    ``mode``. An existing file keeps its owner, mode and ACL."""
     draft = path.with_name(f".{path.name}.writing")
+    draft.unlink(missing_ok=True)
+    draft.touch(0o600)  # the text may have secrets
     with draft.open("w") as file:
         file.write(text)
         file.flush()
-        os.fchmod(file.fileno(), mode)
+        if path.is_file() and not path.is_symlink():
+            old = path.stat()
+            os.chown(draft, old.st_uid, old.st_gid)
+            shutil.copystat(path, draft)
+            draft.touch()  # systemd notices a changed unit by its time
+        else:
+            draft.chmod(mode)
         os.fsync(file.fileno())
     draft.replace(path)
+
+
+def is_masked(unit: str) -> bool:
+    """True if the operator has masked ``unit`` or its template, which systemd records as an empty
+    file or a link to /dev/null."""
+    name = unit if unit.endswith((".service", ".timer")) else f"{unit}.service"
+    files = (UNITS / name, UNITS / re.sub(r"@.*\.", "@.", name))
+    return any(file.exists() and not file.stat().st_size for file in files)
 
 
 def exchange(one: Path, other: Path) -> None:
@@ -182,13 +199,14 @@ def point_to(environment: Path) -> None:
 def set_up_system() -> None:
     """Install the units and the commands of the version in /opt/trex."""
     for unit in (*LINK.glob("deploy/*.service"), *LINK.glob("deploy/*.timer")):
-        write_whole(UNITS / unit.name, unit.read_text())
+        if not is_masked(unit.name):
+            write_whole(UNITS / unit.name, unit.read_text())
     for program in LINK.glob("bin/trex*"):
         script = COMMAND.format(cluster_file=CLUSTER_FILE, program=program)
         write_whole(COMMANDS / program.name, script, 0o755)
     variables = VARIABLES.read_text().splitlines() if VARIABLES.exists() else []
     if not any("TREX_CONFIG" in line for line in variables):
-        write_whole(VARIABLES, "\n".join([*variables, f"TREX_CONFIG={CLUSTER_FILE}", ""]))
+        write_whole(VARIABLES.resolve(), "\n".join([*variables, f"TREX_CONFIG={CLUSTER_FILE}", ""]))
     sync(UNITS, COMMANDS, VARIABLES)
     run("systemctl", "daemon-reload")
 
@@ -235,6 +253,15 @@ def take_into_use(old: Path | None, units: list[str]) -> None:
         ) from None
 
 
+def check_unmasked(units: list[str]) -> None:
+    """Raise :class:`InstallError` if one of ``units`` could be stopped, but not started again."""
+    if masked := " ".join(filter(is_masked, units)):
+        raise InstallError(
+            f"systemd cannot start a masked unit: {masked}. Nothing was changed. Leave the unit "
+            "out of the command, or unmask it with `systemctl unmask`"
+        )
+
+
 def add_user() -> None:
     """Make the user that runs voters and listeners, unless that user exists."""
     try:
@@ -245,6 +272,7 @@ def add_user() -> None:
 
 def install(wheels: Path, units: list[str]) -> None:
     """Install ``wheels`` beside the version that runs, switch to them, and restart ``units``."""
+    check_unmasked(units)
     version = trex_wheel(wheels).name.split("-")[1]
     name = f"{version}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-"
     new = Path(tempfile.mkdtemp(prefix=name, dir=VERSIONS))
@@ -281,6 +309,7 @@ def install(wheels: Path, units: list[str]) -> None:
 def go_back(wheels: Path, units: list[str]) -> None:
     """Switch from the version of ``wheels`` to the one before, and restart ``units``. A machine
     with another version keeps it: the upgrade has not reached that machine, or was undone."""
+    check_unmasked(units)
     old = LINK.resolve()
     if content_of(wheels) == content_of(LINK / "wheel"):
         try:
