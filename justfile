@@ -34,7 +34,7 @@ test *args:
 test-slow *args:
     .venv/bin/python -m pytest -n 4 --dist worksteal -m "not quick and not full" {{args}}
 
-# the tests that every full run adds to the gate: long stories, stored data and older releases
+# the tests that every full run adds to the gate: simulations, long stories and stored data
 test-stories *args:
     #!/usr/bin/env bash
     set -e -- {{args}}

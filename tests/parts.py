@@ -82,7 +82,7 @@ PARTS = {
     "agent": Part(("*/agent/*", "*/render/*"), AGENTS, ("members",)),
     "voters": Part(
         ("voters/*",),
-        ("voters/*", "adversary/*", "linear/*", "writes/*", "*agent*", *CLUSTERS),
+        ("voters/*", "simulation/*", "adversary/*", "linear/*", "writes/*", "*agent*", *CLUSTERS),
         (*PAXOS, *SICKNESS, *CLIENTS, "staleness", "nodes", "partitions", "flood", "linear"),
     ),
     "listeners": Part(

@@ -58,24 +58,20 @@ def test_the_readmes_command_has_a_test_of_each_feature(tier_of):
     assert all(tiers.has_quick_tests(name.partition("::")[0]) for name in quick)
 
 
-def test_the_gate_has_the_test_of_each_mutant_of_the_backbone(tier_of):
-    """For a test of an add-on, the full run is enough."""
-    of_add_ons = {name for name in tier_of if name.startswith(tiers.ADD_ONS)}
-    run = in_gate(tier_of) | {name for name in of_add_ons if tier_of[name] != "long"}
+def test_the_full_run_has_the_test_of_each_mutant(tier_of):
+    run = {name for name, tier in tier_of.items() if tier != "long"}
     run |= set(map(tiers.function_of, run))
     missing = {mutant.test for mutant in MUTANTS} - run
     assert {test for test in missing if not any(is_of(name, test) for name in run)} == set()
 
 
-def test_the_gate_has_the_simulations_and_one_upgrade_from_the_last_release(tier_of):
+def test_the_gate_has_paxos_the_journal_and_one_upgrade_from_the_last_release(tier_of):
     gate = in_gate(tier_of)
     for beginning in tiers.ALWAYS_IN_GATE:
         assert any(name.startswith(beginning) for name in gate), beginning
     whole = (
         "tests/core/paxos/",
         "tests/engine/test_file_trace.py",
-        "tests/simulation/",
-        "tests/voters/server/test_voter.py",
         "tests/voters/storage/test_journal",
     )
     assert [name for name in tier_of if name.startswith(whole) and tier_of[name] == "full"] == []
@@ -119,14 +115,13 @@ def test_every_full_run_has_the_add_ons_tests_of_upgrades(tier_of):
 @pytest.mark.parametrize(
     ("test", "expected"),
     [
-        ("test_some.py::test_one", ["short", "short", "slow", "full"]),
-        ("voters/server/test_voter.py::test_one", ["short", "short", "slow", "slow"]),
-        ("node/test_some.py::test_one", ["short", "short", "full", "full"]),
-        (FEATURES["nodes of a store"], ["short", "short", "slow", "slow"]),
+        ("test_some.py::test_one", ["short", "short", "full"]),
+        ("core/paxos/test_some.py::test_one", ["short", "short", "slow"]),
+        (FEATURES["nodes of a store"], ["short", "short", "slow"]),
     ],
 )
 def test_risk_and_time_decide_the_tier(test, expected):
-    times = (0.0, tiers.SHORT_S_MAX, tiers.SLOW_S_MAX, tiers.SLOW_S_MAX + 1)
+    times = (0.0, tiers.SHORT_S_MAX, tiers.SHORT_S_MAX + 0.1)
     assert [tiers.tier_of(f"tests/{test}", seconds) for seconds in times] == expected
 
 

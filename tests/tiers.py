@@ -12,15 +12,16 @@ add_on   ``slow``, ``full`` and ``add_on``   the full run, if a change concerns 
 The README's command, ``just test``, runs the part of the gate that ``QUICK`` lists. Those tests
 also have the marker ``quick``.
 
-A test without a recorded time is short, so a new or renamed test is never left out unnoticed.
-``--record-times`` measures the tests that it runs. All cases of a test function count together.
+A test that is not short is slow if ``ALWAYS_IN_GATE``, ``QUICK`` or ``features.py`` lists it, and
+full otherwise. A test without a recorded time is short, so a new or renamed test is never left out
+unnoticed. ``--record-times`` measures the tests that it runs. All cases of a test function count
+together.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Generator, Iterable
-from functools import cache
 from pathlib import Path
 from time import monotonic
 
@@ -32,8 +33,6 @@ TIMES_FILE = Path(__file__).parent / "times.txt"
 HEADING = "# Seconds of each test that is not short. `just times` writes this file: see tiers.py."
 SHORT_S_MAX = 0.5
 """The longest short test, in seconds."""
-SLOW_S_MAX = 2.0
-"""The longest slow test, in seconds. The gate should stay near 25 minutes on two cores."""
 TIME_LIMIT_FACTOR = 5
 """A test may take this many times its recorded time, even if the usual limit is lower."""
 QUICK = (
@@ -51,11 +50,10 @@ QUICK = (
 imports no other file of tests, because that takes a slow machine a minute. Keep the command near
 two minutes on two cores, and list only tests that pass on a slow and busy machine."""
 ALWAYS_IN_GATE = (
-    # A fault here loses data, gives a wrong answer, or breaks what was released.
+    # A fault here loses data, gives a wrong answer, leaks data, or breaks what was released.
     "tests/core/paxos/",
-    "tests/simulation/",
-    "tests/core/engine/test_simulation.py::",
-    "tests/voters/server/test_voter.py::",
+    "tests/simulation/test_swarm.py::test_a_short_swarm",
+    "tests/core/engine/test_simulation.py::test_engines_keep_their_promises",
     "tests/voters/storage/test_journal",
     "tests/e2e/faults/test_sync.py::",
     "tests/engine/test_file_trace.py::",
@@ -64,24 +62,16 @@ ALWAYS_IN_GATE = (
     "tests/e2e/test_backbone_alone.py::",
     "tests/test_released.py::",
     "tests/core/metadata/test_released_results.py::",
-    "tests/test_rule_tags.py::",
-    # A short simulation of each add-on.
-    "tests/node/test_simulation.py::test_the_histories_repeat",
-    "tests/partitions/simulation/test_scenes.py::test_seeds",
-    "tests/service/test_moves_model.py::test_no_state_has_two_servers",
-    "tests/etcd/watch/test_watch_model.py::",
+    "tests/doors/",
     # The lists that choose tests.
     "tests/test_tiers.py::",
-    "tests/test_add_ons.py::",
-    "tests/test_since.py::",
-    "tests/test_fuzz.py::test_no_module_decodes",
+    "tests/test_rule_tags.py::",
     "tests/test_mutants.py::test_every_edit_fits",
 )
 """The beginnings of the names of tests that the gate runs however long they take. The gate also
-runs the test of each feature, and each test of the backbone that a mutant names."""
+runs the test of each feature in ``features.py``. Keep it near 15 minutes on two cores."""
 ADD_ONS = ("tests/node/", "tests/partitions/", "tests/service/", "tests/etcd/")
-"""The tests of the add-ons. Their code is frozen, so a change seldom breaks it: the gate has only
-their short tests, and those that ``ALWAYS_IN_GATE`` and ``features.py`` name."""
+"""The tests of the add-ons. Their code is frozen, so a change seldom breaks it."""
 ALWAYS_IN_FULL_RUN = (
     "tests/node/e2e/test_faults.py::test_each_fault_once",
     "tests/partitions/test_streams.py::test_each_entry_is_counted_once_through_all_faults",
@@ -108,13 +98,6 @@ def write_times(times: dict[str, float], path: Path = TIMES_FILE) -> None:
     path.write_text("\n".join([HEADING, *rows, ""]))
 
 
-@cache
-def functions_of_mutants() -> frozenset[str]:
-    from tests.mutants.catalogue import MUTANTS  # only a run with a very long test needs them
-
-    return frozenset(function_of(mutant.test) for mutant in MUTANTS)
-
-
 def tier_of(function: str, seconds: float) -> str:
     if seconds <= SHORT_S_MAX:
         return "short"
@@ -122,9 +105,7 @@ def tier_of(function: str, seconds: float) -> str:
         return "slow"
     if function in QUICK or function.startswith(ALWAYS_IN_GATE):
         return "slow"
-    if function.startswith(ADD_ONS):
-        return "full"
-    return "slow" if seconds <= SLOW_S_MAX or function in functions_of_mutants() else "full"
+    return "full"
 
 
 def has_quick_tests(file: str) -> bool:

@@ -104,6 +104,13 @@ def too_rare(totals, at_least, runs):
     return [name for name, number in at_least.items() if totals[name] < number * runs // SEEDS]
 
 
+def test_a_short_swarm():
+    """The gate's share of the swarm. It has too few worlds to meet the rare situations."""
+    totals, failures = run_seeds("paxos", 0, 30)
+    assert not failures, failures[0]
+    assert all(totals[name] for name in ("elections", "crashes", "snapshots", "slots_fixed"))
+
+
 @pytest.mark.parametrize("part", range(SLICES))
 def test_swarm(request, capsys, part):
     runs = (request.config.getoption("--runs") or SEEDS) // SLICES
