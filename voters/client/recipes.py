@@ -107,8 +107,7 @@ class Counter(AsyncOnly):
     async def add(self, amount: int = 1, *, deadline_s: float | None = None) -> int:
         """Atomically add ``amount``, and return the new value.
 
-        If the counter's key was attached to a lease, the write detaches it, so the key no longer
-        expires. :meth:`Client.cas` shows a transaction that keeps the lease.
+        If the counter's key is attached to a lease, it stays attached.
 
         Raises ``TypeError`` if ``amount`` is not an integer, and :class:`Rejected` if the key's
         value is not. After :class:`OutcomeUnknown`, call ``client.resolve(error)`` to find out
@@ -119,24 +118,26 @@ class Counter(AsyncOnly):
         given_s = self._client.driver.deadline_s if deadline_s is None else deadline_s
         ends = anyio.current_time() + given_s
         while True:
-            value, slot = await self._read(ends - anyio.current_time())
+            value, slot, lease = await self._read(ends - anyio.current_time())
             left_s = ends - anyio.current_time()
             try:
-                await self._client.cas(self._name, slot, str(value + amount), deadline_s=left_s)
+                await self._client.cas(
+                    self._name, slot, str(value + amount), lease=lease, deadline_s=left_s
+                )
             except Rejected as error:
                 if error.reason != "cas_failed":
                     raise
             else:
                 return value + amount
 
-    async def _read(self, deadline_s: float | None) -> tuple[int, int]:
-        """The counter's value and the key's version. Both are 0 if the key is absent. Raises
-        Rejected if the key holds no integer."""
+    async def _read(self, deadline_s: float | None) -> tuple[int, int, int]:
+        """The counter's value, and the key's version and lease. All are 0 if the key is absent.
+        Raises Rejected if the key holds no integer."""
         entry = await self._client.get(self._name, deadline_s=deadline_s)
         if entry is None:
-            return 0, 0
+            return 0, 0, 0
         try:
-            return int(entry.raw), entry.slot
+            return int(entry.raw), entry.slot, entry.lease
         except ValueError:
             why = f"{self._name!r} is not a counter: its value is not an integer"
             raise Rejected("invalid", why, entry.slot) from None

@@ -115,6 +115,8 @@ class Ticket(msgspec.Struct, eq=False):
     done: OneShot
     since: float
     closed: bool = False
+    note: object = None
+    """Whatever the sender needs in order to interpret the result, if that arrives late."""
 
 
 class Pipeline:

@@ -114,7 +114,7 @@ def test_the_least_command_is_made():
 def test_bytes_go_with_their_lease():
     log = Latest()
     result = log.do(Txn(then=(LeaseGrant(1000), BytesPut("a", RAW, GRANTED), ConfigGet("a"))))
-    assert result.results[2] == BytesEntry("a", None, 1, RAW), "a reply names no lease"
+    assert result.results[2] == LeasedBytes("a", None, 1, RAW, 1)
     held = LeasedBytes("a", None, 1, RAW, 1)
     assert log.state.config["a"] == held and list(log.state.leased[1]) == ["a"]
     check(log.state)

@@ -148,7 +148,7 @@ def test_a_key_goes_with_its_lease():
     log = Locks()
     assert log.do(KeyPut("k", "v", 1)) == Done(3)
     entry = LeasedEntry("k", "v", 3, 1)
-    assert log.ask(ConfigGet("k")) == ConfigEntry("k", "v", 3), "as any client reads it"
+    assert log.ask(ConfigGet("k")) == entry
     log.do(LeaseRevoke(1))
     assert log.changes[0] == Change("config", "k", entry, None)
     assert log.ask(ConfigGet("k")) is None and not log.state.leased

@@ -22,8 +22,6 @@ from trex_paxos.core.metadata.commands import (
     ConfigEntry,
     ConfigGet,
     ConfigPut,
-    CountedBytes,
-    CountedEntry,
     KeyPut,
     Lease,
     LeaseExpire,
@@ -183,17 +181,18 @@ def test_two_leases_with_one_alias_are_no_state():
         state_of(2, [AliasedLease(2000, 1, 7), AliasedLease(2000, 2, 7)], 4)
 
 
-def test_replies_have_no_counts_and_equal_the_entries():
+def test_replies_have_the_counts_and_equal_an_entry_without_them():
     log = log_after(*[ConfigPut("t", "v"), BytesPut("b", b"\xff")] * 2, KvGrant(5, 9))
     assert log.ask(LeaseGet(6)) == Lease(5000, 6)
-    for key, kind, plain in (("t", CountedEntry, ConfigEntry), ("b", CountedBytes, BytesEntry)):
+    for plain in (ConfigEntry("t", "v", 4), BytesEntry("b", None, 5, b"\xff")):
+        key = plain.key
         entry, reply = log.state.config[key], log.ask(ConfigGet(key))
-        assert (type(entry), type(reply)) == (kind, plain)
-        assert entry == reply == entry == replace(entry) and hash(entry) == hash(reply)
+        assert type(reply) is type(entry) and reply.version == 2
+        assert entry == reply == plain == entry and hash(entry) == hash(plain)
         assert log.do(Txn(then=(ConfigGet(key),))).results == (reply,)
         for other in ({"version": 3}, {"created": 1}, {"slot": 1}, {"lease": 6}):
             assert entry != replace(entry, **other)
-        assert entry != replace(reply, slot=1)
+        assert entry != replace(plain, slot=1)
 
 
 # --- the raise
