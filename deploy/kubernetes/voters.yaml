@@ -54,7 +54,8 @@ spec:
           image: &image trex:0.13.0
           # A volume without a journal is new, or it was lost. Only you know which: the file
           # format/POD permits formatting it. Otherwise voters that all lost their volumes would start
-          # as an empty cluster, and the loss of the data would go unnoticed.
+          # as an empty cluster, and the loss of the data would go unnoticed. The file holds the time
+          # at which you gave the permission, so that a forgotten one expires.
           # While trex-recover works on the volumes, the ConfigMap trex-hold keeps the pod waiting here.
           command:
             - sh
@@ -69,6 +70,14 @@ spec:
               if ls "$TREX_DATA/voter-$voter/journal" 2>/dev/null | grep -q "journal$"; then exit 0; fi
               if [ ! -e "/etc/trex/format/$HOSTNAME" ]; then
                 echo "The volume of $HOSTNAME has no journal. docs/kubernetes.md says what to do." >&2
+                exit 1
+              fi
+              given=$(grep -Ex '[1-9][0-9]{9}' "/etc/trex/format/$HOSTNAME") || given=0
+              age=$(($(date +%s) - given))
+              if [ "${age#-}" -gt 3600 ]; then
+                echo "The volume of $HOSTNAME has no journal, and its entry in the ConfigMap trex-format" \
+                  'is not a time within an hour of now, as from `date +%s`. Delete that ConfigMap.' \
+                  "docs/kubernetes.md says when and how to create it." >&2
                 exit 1
               fi
               trex-voter format --id "$voter"

@@ -177,7 +177,7 @@ class Cluster:
         shutil.rmtree(folder, ignore_errors=True)
         for pod in pods:
             folder.mkdir(exist_ok=True)
-            (folder / pod).write_text("yes")
+            (folder / pod).write_text(str(int(time.time())))
 
     def start(self, pod: str) -> None:
         """Start ``pod`` somewhere else."""

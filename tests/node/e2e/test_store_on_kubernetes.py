@@ -38,6 +38,7 @@ from trex_paxos.node.gateway import START_S
 from trex_paxos.voters.client.locks import TTL_MS
 
 OBJECTS = documents(ROOT / "deploy" / "store" / "statefulset.yaml")
+(POLICY,) = documents(ROOT / "deploy" / "store" / "networkpolicy.yaml")
 HEADLESS, SERVICE, BUDGET, STATEFUL_SET = (each["spec"] for each in OBJECTS)
 POD = STATEFUL_SET["template"]["spec"]
 (CONTAINER,) = POD["containers"]
@@ -48,8 +49,24 @@ ZONES = ("a", "b", "c", "")
 
 
 def test_the_manifest_fits_the_schemas():
-    for each in OBJECTS:
+    for each in (*OBJECTS, POLICY):
         kubernetes_validate.validate(each, "1.31", strict=True)
+
+
+def test_only_nodes_and_labelled_clients_may_connect():
+    nodes = {"matchLabels": STATEFUL_SET["template"]["metadata"]["labels"]}
+    clients = {"matchLabels": {"store-client": "true"}}
+    assert POLICY["spec"]["podSelector"] == nodes
+    assert POLICY["spec"]["ingress"] == [
+        {"from": [{"podSelector": nodes}]},
+        {
+            "from": [
+                {"podSelector": clients},
+                {"namespaceSelector": clients, "podSelector": clients},
+            ],
+            "ports": [{"protocol": "TCP", "port": USERS_PORT}],
+        },
+    ]
 
 
 def test_the_manifest_has_the_settings_that_the_page_asks_for():
@@ -118,8 +135,6 @@ class StoreCluster(Cluster):
                 self.execute(f"TREX_DEADLINE={DEADLINE_S} {line.removeprefix(IN_ADMIN_POD)}")
             elif line == "kubectl -n trex apply -f deploy/store":
                 self.scale(STATEFUL_SET["replicas"])
-            elif line.startswith("kubectl -n trex scale statefulset/store --replicas="):
-                self.scale(int(line.rpartition("=")[2]))
             elif line.startswith("kubectl -n trex delete pvc "):
                 shutil.rmtree(self.place / "claims" / line.split()[-1])
             else:
@@ -272,7 +287,7 @@ def scale_down_and_up_again(cluster):
 
 @pytest.mark.timeout(600)  # some thirty processes start, which takes minutes on a busy machine
 def test_the_store_starts_is_updated_and_scales_as_the_page_says(cluster):
-    cluster.carry_out(lines_of("deploy/store"))
+    cluster.carry_out(lines_of("trex ring create store"))
     cluster.until_served(*cluster.nodes)
     assert cluster.zones() == dict(zip(cluster.nodes, ZONES, strict=False))
     stop_all_and_start_again(cluster)
