@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections.abc import Callable
 from typing import Final
 
 from trex_paxos.core.machine import StateUnwritable
@@ -34,11 +35,17 @@ _log = logging.getLogger("trex.listener")
 class Differences:
     """Compares ``replica`` with the voters. The results of commands are always compared. With
     ``states``, the whole state is compared too, whenever the voters have hashed their state at the
-    replica's slot."""
+    replica's slot. ``on_divergence`` is called when a difference is found."""
 
     def __init__(
-        self, name: str, replica: MachineReplica[MetadataMachine], *, states: bool
+        self,
+        name: str,
+        replica: MachineReplica[MetadataMachine],
+        on_divergence: Callable[[], None],
+        *,
+        states: bool,
     ) -> None:
+        self._on_divergence = on_divergence
         self._name = name
         self._states = states
         self._captured: asyncio.Queue[tuple[MachineReplica[MetadataMachine], Capture, float]]
@@ -46,6 +53,8 @@ class Differences:
         self._is_resting = False
         self.since = 0
         """The slot at which the replica was first seen to differ; 0 if there is no difference."""
+        self.why = ""
+        """How the replica differs, as words that follow the listener's name; "" if it does not."""
         self.is_uncompared = False
         """True if the replica's state should be compared with the voters' state, but cannot be."""
         self.use(replica)
@@ -88,8 +97,10 @@ class Differences:
 
     def _conclude(self) -> None:
         before, self.since = self.since, self._comparison.differs_since
+        self.why = listener_words(self.since) if self.since else ""
         if self.since and not before:
-            why = f"Listener {self._name} {listener_words(self.since)}. {LISTENER_ADVICE}"
+            self._on_divergence()
+            why = f"Listener {self._name} {self.why}. {LISTENER_ADVICE}"
             fields = {"name": self._name, "since": self.since, "why": why}
             log_event(_log, logging.ERROR, "listener.replica.differs", fields)
         elif before and not self.since:

@@ -7,12 +7,11 @@ view in the caller's thread.
 
 from __future__ import annotations
 
-import logging
 import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from time import monotonic
-from typing import Final
+from typing import ClassVar, Final
 
 import msgspec
 
@@ -24,22 +23,29 @@ from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.metadata.rings.ring import Ring
 from trex_paxos.core.metadata.rings.specs import ids_in
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.listeners.following.logs import log
+from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.listeners.view import ListenerView, RingsByName, known_ring
 from trex_paxos.partitions.core.view import Route, route_of, why_no_route
 from trex_paxos.runtime.attributes import replaceable_property
 
 FROZEN_MS: Final = 5000
-"""A listener that no longer follows the cluster warns when a state of this age is read. The last
+"""A listener that no longer follows the cluster refuses reads once its state is this old. The last
 reads of an ordinary shutdown come sooner."""
 CHECK_S: Final = 0.5
 """Reads check at most this often whether the listener still follows, because that is slow."""
 
 
 class NotReadyError(RuntimeError, BaseTrexError):
-    """The listener has not caught up since it started, so its answer could be wrong. Call
-    ``wait_ready`` first, or use ``last_known()`` if stale data is acceptable."""
+    """The listener's answer could be wrong, because it has not caught up since it started, or has
+    diverged from the voters. Call ``wait_ready`` first, or use ``last_known()`` if stale data is
+    acceptable."""
+
+
+class DivergedError(NotReadyError, Unavailable):
+    """The listener's state is known to differ from the voters' state."""
+
+    retry_safe = False
 
 
 class NoPartitionError(LookupError, BaseTrexError):
@@ -81,7 +87,7 @@ class ListenerStatus(msgspec.Struct, frozen=True):
     ``Machine``. It is "" until a voter has reported the machine, which older voters never do."""
     differs_since: int | None = None
     """The slot at which the listener was first seen to differ from a majority of the voters; None
-    if there is no difference. A listener that differs keeps running, but is not ``ready``."""
+    if there is no difference. A listener that differs keeps running, but refuses reads."""
     age_s: float | None = None
     """How old the state and the rings may be: the listener has every write that was acknowledged
     more than this many seconds ago. Up to about 1 s is normal. None if no voter has confirmed the
@@ -90,18 +96,33 @@ class ListenerStatus(msgspec.Struct, frozen=True):
     """The error that has stopped the listener, and that every read raises; None if none has."""
 
 
-class MemoryReads(ABC):
-    """What a listener answers from memory. Once the listener has failed, each read of the state or
-    of a ring raises that failure. The listener's position and :attr:`status` stay readable.
+def check_not_diverged(name: str, replica: ListenerReplica) -> None:
+    """Raise :class:`DivergedError` if the ``replica`` of the listener ``name`` has diverged."""
+    if why := replica.differences.why:
+        raise DivergedError(
+            f"listener {name} {why}. It refuses reads, except for last_known() and SQL. See "
+            "docs/troubleshooting.md#replicas-differ"
+        )
 
-    A listener that no longer follows the cluster, for example because it was closed, is not
-    :attr:`ready`. The reads that still answer use its last state. Once that state is 5 seconds old,
-    a read logs the warning ``listener.frozen``, once."""
+
+class MemoryReads(ABC):
+    """What a listener answers from memory. A read of the state or of a ring raises an error if its
+    answer could be wrong:
+
+    - :class:`NotReadyError` before the listener has caught up (see :attr:`state`), and while it
+      has diverged from the voters.
+    - :class:`ListenerStoppedError` if the listener no longer follows the cluster, for example
+      because it was closed, and its state is 5 seconds old.
+    - The listener's failure, once it has failed.
+
+    The listener's position and :attr:`status` stay readable. An outage of the voters does not stop
+    a ready listener from answering."""
+
+    _frozen_error: ClassVar[type[Exception]]
 
     def __init__(self) -> None:
         self._warned_rings: set[str] = set()
         self._opened_at_s = self._check_at_s = monotonic()
-        self._has_warned_frozen = False
 
     @replaceable_property
     def name(self) -> str:
@@ -120,23 +141,37 @@ class MemoryReads(ABC):
     def _why_frozen(self) -> str:
         """Why the listener no longer follows the cluster; "" if it still does."""
 
-    def _noting_read(self, replica: ListenerReplica) -> ListenerReplica:
-        """Return ``replica``, after logging a warning if its state is frozen and old."""
-        if (now_s := monotonic()) < self._check_at_s:
-            return replica
-        self._check_at_s = now_s + CHECK_S
-        if self._has_warned_frozen or replica.failure is not None:  # a failure has been logged
-            return replica
-        if (age_ms := replica.age_ms()) < 0:  # no voter has ever confirmed the state
-            age_ms = int((now_s - self._opened_at_s) * 1000)
-        if age_ms >= FROZEN_MS and (why := self._why_frozen()):
-            self._has_warned_frozen = True
-            why = (
-                f"This listener no longer follows the cluster, because {why}. Its state may be "
-                "out of date. Read a listener only while it is open, in the process that opened it"
-            )
-            log(logging.WARNING, "listener.frozen", name=self._own_name(), why=why)
-        return replica
+    @abstractmethod
+    def _check_has_slot(self) -> None:
+        """Raise :class:`NotReadyError` unless the program may read a state that has not caught
+        up."""
+
+    def _check_sound(self, replica: ListenerReplica) -> None:
+        """Raise if ``replica`` has failed, is frozen and old, or has diverged."""
+        replica.check()
+        if why := self._why_frozen():
+            if (age_ms := replica.age_ms()) < 0:  # no voter has ever confirmed the state
+                age_ms = int((monotonic() - self._opened_at_s) * 1000)
+            if age_ms >= FROZEN_MS:
+                raise self._frozen_error(
+                    f"listener {self._own_name()} no longer follows the cluster, because {why}. "
+                    "Read a listener only while it is open, in the process that opened it"
+                )
+        check_not_diverged(self._own_name(), replica)
+
+    def _check_readable(self, replica: ListenerReplica) -> None:
+        """Raise unless the state of ``replica`` may be read. After a success, reads skip this check
+        for CHECK_S, unless the replica stops or diverges."""
+        self._check_sound(replica)
+        if not replica.view.confirmed:
+            self._check_has_slot()
+        self._check_at_s = monotonic() + CHECK_S
+
+    def _not_caught_up(self, unknown: str = "which keys and members exist") -> NotReadyError:
+        return NotReadyError(
+            f"listener {self._own_name()} has not caught up since it started, so it may not "
+            f"know {unknown}. Call wait_ready() first, or last_known() if stale data is acceptable"
+        )
 
     def _is_ready(self, replica: ListenerReplica) -> bool:
         is_sound = replica.failure is None and not replica.differences.since
@@ -147,21 +182,20 @@ class MemoryReads(ABC):
         return self._own_replica()
 
     def _view(self) -> ListenerView:
-        """The newest view. Raises the listener's failure."""
+        """The newest view, if it may be read."""
         replica = self._readable_replica()
         # Tested here, because each further call would slow every request.
-        if replica.failure is not None or monotonic() >= self._check_at_s:
-            self._noting_read(replica).check()
+        if replica.needs_check or monotonic() >= self._check_at_s:
+            self._check_readable(replica)
         return replica.view
 
+    _routing_view = _view
+    """As :meth:`_view`, but never waits. The caller refuses a view that is not confirmed."""
+
     def _confirmed_view(self, unknown: str) -> ListenerView:
-        view = self._view()
+        view = self._routing_view()
         if not view.confirmed:
-            raise NotReadyError(
-                f"listener {self._own_name()} has not caught up since it started, so it may not "
-                f"know {unknown}. Call wait_ready() first, or last_known() if a stale ring is "
-                "acceptable"
-            )
+            raise self._not_caught_up(unknown)
         return view
 
     def last_known(self) -> ListenerView:
@@ -169,7 +203,8 @@ class MemoryReads(ABC):
 
         Use this if stale routing is better than none, such as when your program starts while the
         voters are down. The data then comes from the listener's ``directory`` or from other
-        listeners, and the view's ``confirmed`` is false. For example:
+        listeners, and the view's ``confirmed`` is false. The call also works on a listener that has
+        diverged. For example:
 
             view = listener.last_known()
             if member := view.pick("user:42"):
@@ -178,22 +213,31 @@ class MemoryReads(ABC):
         If the listener starts without voters and has no ``directory``, the ring is empty, unless
         another listener in the same multicast group still has the whole log in memory.
         """
-        return self._view()
+        replica = self._own_replica()
+        replica.check()
+        return replica.view
 
     @property
     def state(self) -> MetadataState:
         """The cluster's keys, members and leases as of slot :attr:`applied`, read from memory.
 
-        The value is immutable and safe to keep. Read ``state`` again to see later writes. Until the
-        listener is :attr:`ready`, the state may be incomplete. For example:
+        The value is immutable and safe to keep. Read ``state`` again to see later writes.
+        For example:
 
             state = listener.state
             assert state.members["web-1"].address == "10.0.0.7:8000"
             assert state.config.get("no-such-key") is None
+
+        Raises :class:`NotReadyError` on a new listener, until one of these has happened:
+
+        - The listener has caught up (see :meth:`wait_ready`).
+        - A call such as :meth:`wait_applied`, :meth:`barrier` or :meth:`changes` has given you a
+          slot. The state includes that slot, but may lack later writes.
+        - :meth:`wait_ready` has timed out, and the listener has loaded a state from its store.
         """
         replica = self._readable_replica()
-        if replica.failure is not None or monotonic() >= self._check_at_s:  # as in `_view`
-            self._noting_read(replica).check()
+        if replica.needs_check or monotonic() >= self._check_at_s:  # as in `_view`
+            self._check_readable(replica)
         return replica.view.state
 
     @property
@@ -202,7 +246,7 @@ class MemoryReads(ABC):
 
         All listeners that are at the same slot have the same ring. It is computed when you first
         use it, and updated on the first use after a change. To route a request, use :meth:`pick`,
-        which also takes the members' health into account.
+        which also takes the members' health into account. Raises the same errors as :attr:`state`.
         """
         return self._view().ring
 
@@ -211,7 +255,7 @@ class MemoryReads(ABC):
         """The named rings: ``rings[NAME]`` is like :attr:`ring`. Each ring is immutable, so look
         the ring up again for each use. An unknown name raises :class:`NoRingError`, a ``KeyError``.
         """
-        self._noting_read(self._own_replica()).check()
+        self._check_readable(self._readable_replica())
         return RingsByName(lambda: self.state, lambda name: self._view().rings[name])
 
     @property
@@ -246,9 +290,9 @@ class MemoryReads(ABC):
         Raises :class:`NotReadyError` until the listener has caught up, and :class:`NoRingError` if
         the ring does not exist.
         """
-        view = self._view()
+        view = self._routing_view()
         if not view.confirmed:  # checked here, because one more call slows each request
-            view = self._confirmed_view("which members serve")
+            raise self._not_caught_up("which members serve")
         return view.pick(key, ring)
 
     def picks(self, key: str | bytes, count: int = 2, ring: str = "") -> tuple[Pick, ...]:
@@ -376,27 +420,27 @@ class MemoryReads(ABC):
 
     def revoked(self) -> frozenset[str]:
         """The serial numbers of the revoked certificates, as of slot :attr:`applied`."""
-        replica = self._noting_read(self._readable_replica())
-        replica.check()
+        replica = self._readable_replica()
+        self._check_readable(replica)
         return replica.access.revoked()
 
     @property
     def applied(self) -> int:
         """The newest slot that is applied to the state in memory."""
-        return self._noting_read(self._readable_replica()).view.applied
+        return self._readable_replica().view.applied
 
     @property
     def stored(self) -> int | None:
         """The newest slot in the store, or None if there is no store. It catches up with
         :attr:`applied` within a few seconds, or immediately if you run a query or call
         :meth:`wait_stored`."""
-        storage = self._noting_read(self._own_replica()).storage
+        storage = self._own_replica().storage
         return storage.writer.stored if storage is not None else None
 
     @property
     def tip(self) -> int:
         """The newest slot known to be committed."""
-        return self._noting_read(self._readable_replica()).kept.tip
+        return self._readable_replica().kept.tip
 
     @property
     def lag(self) -> int:
@@ -408,12 +452,12 @@ class MemoryReads(ABC):
         """True if the listener has caught up since its start (see :meth:`wait_ready`), still
         follows the cluster, and is not known to differ from the voters. False after a failure or a
         close. An outage of the voters does not make it false."""
-        return self._is_ready(self._noting_read(self._own_replica()))
+        return self._is_ready(self._own_replica())
 
     @property
     def status(self) -> ListenerStatus:
         """The listener's current position and condition, also after a failure."""
-        follower = self._noting_read(self._own_replica())
+        follower = self._own_replica()
         storage = follower.storage
         age_ms = follower.age_ms()
         applied = follower.view.applied  # after the age, which must not be of a newer slot
@@ -437,10 +481,3 @@ class MemoryReads(ABC):
             age_s=None if age_ms < 0 else age_ms / 1000,
             failure=None if failure is None else f"{type(failure).__name__}: {failure}",
         )
-
-
-def status_after_close(listener: MemoryReads) -> ListenerStatus:
-    """The status of a listener that the caller has just closed. The caller knows that the state is
-    frozen, so this logs no warning."""
-    listener._has_warned_frozen = True  # noqa: SLF001
-    return listener.status

@@ -159,6 +159,8 @@ class ListenerReplica:
         """The error that stopped the replica."""
         self.has_ended = False
         """True if the replica has stopped."""
+        self.needs_check = False
+        """True if the replica has stopped, or has ever diverged. Every read tests this flag."""
         self._sharing = Sharing()
         voters = Voters(cluster, told=handover.seats)
         self._observer = observer
@@ -181,6 +183,8 @@ class ListenerReplica:
             self._replica = stored.replica()
             voters = Voters(cluster, named=store.voters)
         replica = self._replica
+        self.loaded_slot: Final = replica.applied
+        """The slot of the state that was loaded from the store; 0 if the replica began empty."""
         self.state = replica.machine.state
         """The metadata after the newest applied slot. Unlike the machine's own ``state``, any
         thread may read this attribute."""
@@ -192,7 +196,9 @@ class ListenerReplica:
         self.kept: Final = ChangeLog(
             learned.slot, options.changes_kept_max, options.changes_bytes_max
         )
-        self.differences: Final = Differences(name, replica, states=service is not None)
+        self.differences: Final = Differences(
+            name, replica, self._on_divergence, states=service is not None
+        )
         self.built: Final = BuiltRings()
         self._past = Past(self.state.slot)
         self._versions = RingVersions()
@@ -572,6 +578,10 @@ class ListenerReplica:
                 self._observer.jumped(before, slot)
         self._learn(Installed(slot, chain, now_ms))
 
+    def _on_divergence(self) -> None:
+        self.needs_check = True
+        self.source.wake()  # the next turn wakes the subscribers
+
     def _on_report(self, report: ListenerReport) -> None:
         self.counters["reports_heard"] += 1
         if not self.news.roster.heard(report, self.now_ms()):
@@ -655,7 +665,7 @@ class ListenerReplica:
         if failure is not None and self.failure is None:
             log_failure(self._name, failure)
             self.failure = failure
-        self.has_ended = True
+        self.has_ended = self.needs_check = True
         self.barrier.close()
         self._sharing.ended(self.failure)
 

@@ -42,6 +42,7 @@ from trex_paxos.listeners.http.resources import RESOURCES, in_turn, read
 from trex_paxos.listeners.http.shutdown import ending_with_server
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import SOCKET_FILE, Listener, ListenerStoppedError
+from trex_paxos.listeners.reads import NotReadyError
 from trex_paxos.node.http.key_nodes import KEY_NODES, key_nodes
 from trex_paxos.node.http.ring_steps import STEP_PATH, RingSteps
 from trex_paxos.runtime.http.auth import SQL_PATH
@@ -90,6 +91,7 @@ async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Res
     listener does not know each change after your last event.
     """
     about = asked(request, Since)
+    watch.check_not_diverged()
     since = about.since
     if last := request.headers.get("last-event-id"):
         since = converted({"since": last}, Since).since
@@ -160,6 +162,10 @@ async def _unserved(can_write: bool, request: Request, error: Exception) -> Resp
 
 async def _stopped(_request: Request, error: Exception) -> Response:
     return RefusedError(503, "stopped", str(error)).response()
+
+
+async def _not_ready(_request: Request, error: Exception) -> Response:
+    return RefusedError(503, "not_ready", str(error)).response()
 
 
 async def _failed(listener: Listener, _request: Request, error: Exception) -> Response:
@@ -246,6 +252,7 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
             RefusedError: _refused,
             HTTPException: partial(_unserved, bool(writes.served)),
             ListenerStoppedError: _stopped,
+            NotReadyError: _not_ready,
             Exception: partial(_failed, listener),
         },
     )

@@ -25,6 +25,7 @@ from trex_paxos.listeners.http.history import NotStoredError, StoredChanges
 from trex_paxos.listeners.http.parameters import Since
 from trex_paxos.listeners.http.watch import LOOKED_MAX, Watch
 from trex_paxos.listeners.listener import Listener, ListenerStoppedError, replica_of
+from trex_paxos.listeners.reads import NotReadyError
 from trex_paxos.runtime.http.read_access import ReadAccess
 
 EVENTS: Final = "text/event-stream"
@@ -58,7 +59,7 @@ async def events(
             yield b": the voters have not confirmed this slot yet\n\n"
         async for piece in _following(watch, stored, since if is_ours else 0, about, access):
             yield piece
-    except ListenerStoppedError:
+    except (ListenerStoppedError, NotReadyError):
         pass
     except Exception as error:
         if error is not replica_of(watch.listener).failure:

@@ -18,6 +18,7 @@ from trex_paxos.core.metadata.commands import Change
 from trex_paxos.listeners.changes import CompactedError, SlotChanges, Subscription
 from trex_paxos.listeners.http.parameters import Level
 from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStoppedError, replica_of
+from trex_paxos.listeners.reads import NotReadyError, check_not_diverged
 from trex_paxos.runtime.http.errors import RefusedError, slot_headers
 
 READY_S: Final = 10.0
@@ -47,6 +48,13 @@ class Watch:
             failure = self.listener.status.failure
             why = f"has stopped: {failure}" if failure else "was closed"
             raise RefusedError(503, "stopped", f"listener {self.listener.name} {why}")
+
+    def check_not_diverged(self) -> None:
+        """Raise :class:`RefusedError` (503) if the listener has diverged from the voters."""
+        try:
+            check_not_diverged(self.listener.name, replica_of(self.listener))
+        except NotReadyError as error:
+            raise RefusedError(503, "not_ready", str(error)) from error
 
     async def _has_state(self, wait_s: float) -> None:
         """As :meth:`ready`, but a state that no voter has confirmed is enough."""
@@ -88,6 +96,7 @@ class Watch:
         """Wait until the state is as fresh as ``level`` requires. ``until_s`` is the deadline on
         the loop's clock. Raises :class:`RefusedError` (503) if the state is not that fresh in time.
         """
+        self.check_not_diverged()
         if level.read == "stale" and not self.listener.ready:
             await self._has_state(level.wait_s)
         else:
@@ -99,6 +108,7 @@ class Watch:
             await self.listener.wait_applied(slot, _left_s(until_s))
         except DeadlineError as error:
             raise self.behind(str(error)) from error
+        self.check_not_diverged()
 
     def behind(self, why: str) -> RefusedError:
         """The error for a listener that is not as fresh as the request requires."""
@@ -139,21 +149,22 @@ class Watch:
     async def wait_for_change(self, touches: Touches, wait_s: float) -> bool:
         """Wait for the next slot that may have a change matching ``touches``. Returns True if such
         a slot came within ``wait_s`` seconds. Call this when a subscription is drained, with no
-        await in between. Raises the error that stopped the listener."""
+        await in between. Raises the error that stopped the listener, or ``NotReadyError`` if the
+        listener has diverged."""
         if wait_s <= 0:
             return False
-        if self._looking is None:
+        if self._looking is None or self._looking.done():  # a divergence ends it, and can pass
             self._looking = asyncio.create_task(self._look(self.listener.changes()))
             self._looking.add_done_callback(lambda task: task.cancelled() or task.exception())
-        event = asyncio.Event()
+        looking, event = self._looking, asyncio.Event()
         self._waiting[event] = touches
         try:
             with anyio.move_on_after(wait_s):
                 await event.wait()
         finally:
             del self._waiting[event]
-        if self._looking.done():
-            self._looking.result()
+        if looking.done():
+            looking.result()
             raise ListenerStoppedError(f"listener {self.listener.name} was closed")
         return event.is_set()
 

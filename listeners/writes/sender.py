@@ -126,6 +126,7 @@ class WriteSender:
     async def marked_member(self, member_id: str, wait_s: float) -> Member | None:
         """The member in the listener's state, if it has a check or a grace time."""
         await self._ready(wait_s)
+        self.watch.check_not_diverged()
         found = self.watch.listener.state.members.get(member_id)
         return found if found and marks_of(found) else None
 
@@ -190,11 +191,12 @@ class WriteSender:
         lease is checked with the voters. Raises :class:`RefusedError`: 404 if the lease is surely
         gone, and 503 if the voters do not answer by ``until_s``."""
         listener = self.watch.listener
-        if lease_id not in listener.state.leases:
-            try:
-                await listener.barrier(max(0.0, until_s - anyio.current_time()))
-            except (DeadlineError, ListenerStoppedError) as error:
-                raise RefusedError(503, "unavailable", f"Nothing was done: {error}") from error
+        if lease := listener.last_known().state.leases.get(lease_id):
+            return lease  # also on a diverged listener: the leader decides about the renewal
+        try:
+            await listener.barrier(max(0.0, until_s - anyio.current_time()))
+        except (DeadlineError, ListenerStoppedError) as error:
+            raise RefusedError(503, "unavailable", f"Nothing was done: {error}") from error
         if (lease := listener.state.leases.get(lease_id)) is None:
             raise no_lease(lease_id)
         return lease

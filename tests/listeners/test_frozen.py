@@ -1,4 +1,4 @@
-"""A listener that no longer follows the cluster is not ready, and warns when it is read."""
+"""A listener that no longer follows the cluster is not ready, and soon refuses reads."""
 
 import asyncio
 import os
@@ -10,7 +10,18 @@ from trex_paxos.listeners import ListenerStoppedError, reads
 from trex_paxos.testing import open_cluster_blocking
 
 SOON_S = 30
-READS = ["state", "ready", "status", "applied", "lag", "stored", "ring"]
+READS = {
+    "state": lambda listener: listener.state,
+    "ring": lambda listener: listener.ring,
+    "rings": lambda listener: listener.rings,
+    "plans": lambda listener: listener.plans,
+    "pick": lambda listener: listener.pick("key"),
+    "owners": lambda listener: listener.owners("key"),
+    "revoked": lambda listener: listener.revoked(),
+    "capture": lambda listener: listener.capture(),
+    "changes": lambda listener: listener.changes(),
+    "ring_changes": lambda listener: listener.ring_changes(),
+}
 
 
 @pytest.fixture(scope="module")
@@ -26,58 +37,60 @@ def every_state_is_old(monkeypatch):
     monkeypatch.setattr(reads, "FROZEN_MS", 0)
 
 
-def warnings(caplog):
-    frozen = (each for each in caplog.records if "listener.frozen" in each.getMessage())
-    return [each.trex_fields["why"] for each in frozen]
-
-
-@pytest.mark.parametrize("read", READS)
-async def test_any_read_of_a_closed_listener_answers_and_warns_once(access, read, caplog):
+async def test_a_closed_listener_refuses_reads_once_its_state_is_old(access, monkeypatch):
     async with open_listener(*access, name="web") as listener:
         await listener.wait_ready(SOON_S)
         assert listener.ready
-        assert not warnings(caplog)
-    getattr(listener, read)
-    assert len(warnings(caplog)) == 1
+    for read in READS.values():
+        with monkeypatch.context() as young:
+            young.setattr(reads, "FROZEN_MS", 3_600_000)
+            read(listener)
+        with pytest.raises(ListenerStoppedError, match="it was closed"):
+            read(listener)
     assert not listener.ready
     assert not listener.status.ready
-    assert listener.state.config["flag"].value == "on"
-    assert listener.pick("key") is None
-    assert len(warnings(caplog)) == 1
+    assert listener.last_known().state.config["flag"].value == "on"
+    assert listener.applied == listener.last_known().applied
 
 
-def test_a_closed_blocking_listener_warns_only_when_its_state_is_old(access, caplog, monkeypatch):
+def test_a_closed_blocking_listener_has_a_state_only_until_that_is_old(access, monkeypatch):
     monkeypatch.setattr(reads, "FROZEN_MS", 3_600_000)
     with open_listener_blocking(*access, name="web") as listener:
         listener.wait_ready(SOON_S)
         assert listener.ready
     assert not listener.ready
-    assert not warnings(caplog)
-    monkeypatch.setattr(reads, "FROZEN_MS", 0)
     assert listener.state.config["flag"].value == "on"
-    assert len(warnings(caplog)) == 1
-    with pytest.raises(ListenerStoppedError):
-        listener.pick("key")
+    for read in (lambda: listener.pick("key"), lambda: listener.ring, listener.last_known):
+        with pytest.raises(ListenerStoppedError):
+            read()
+    monkeypatch.setattr(reads, "FROZEN_MS", 0)
+    for read in READS.values():
+        with pytest.raises(ListenerStoppedError):
+            read(listener)
 
 
-async def test_a_listener_is_not_ready_in_another_process(access, caplog, monkeypatch):
+async def test_a_listener_refuses_reads_in_another_process(access, monkeypatch):
     async with open_listener(*access, name="web") as listener:
         await listener.wait_ready(SOON_S)
         with monkeypatch.context() as forked:
             forked.setattr(os, "getpid", os.getppid)
-            assert listener.pick("key") is None
-            assert "forked" in "".join(warnings(caplog))
+            with pytest.raises(ListenerStoppedError, match="forked"):
+                listener.pick("key")
             assert not listener.ready
         assert listener.ready
+        assert listener.pick("key") is None
 
 
-def test_a_listener_is_not_ready_once_its_loop_has_paused_for_long(access, caplog, monkeypatch):
+def test_a_listener_refuses_reads_once_its_loop_has_paused_for_long(access, monkeypatch):
     opening = open_listener(*access, name="web")
     with asyncio.Runner() as runner:
         listener = runner.run(opening.__aenter__())
         runner.run(listener.wait_ready(SOON_S))
+        monkeypatch.setattr("trex_paxos.listeners.listener.FROZEN_MS", 3_600_000)
         assert listener.ready
+        assert listener.state.config["flag"].value == "on"
         monkeypatch.setattr("trex_paxos.listeners.listener.FROZEN_MS", -1)
         assert not listener.ready
-        assert "event loop has stopped" in "".join(warnings(caplog))
+        with pytest.raises(ListenerStoppedError, match="event loop has stopped"):
+            _ = listener.state
         runner.run(opening.__aexit__(None, None, None))

@@ -92,6 +92,7 @@ async def test_each_view_has_the_rings_of_its_state_in_any_order_of_reading(back
     backbone.append(engine(LevelRaise(5)), put("ring/c/prefix", "c/"))
     chance, views = random.Random(1), []
     async with following(backbone) as listener:
+        await listener.wait_ready(DEADLINE_S)
         for step in range(60):
             name = chance.choice(("", "c/")) + str(chance.randrange(8))
             command = MemberJoin(name, weight=chance.randint(1, 2))

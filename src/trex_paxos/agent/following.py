@@ -392,8 +392,9 @@ class ListenerThread:
             tasks.cancel_scope.cancel()
 
     async def _report_wait(self, listener: Listener) -> None:
-        while not listener.ready:
+        while True:
             try:
                 await listener.wait_ready(READY_S)
+                break
             except TimeoutError as error:
                 self._part.record_failure(error)

@@ -172,11 +172,13 @@ class Keyspace:
             await self.listener.barrier(self.request_s)
         except (DeadlineError, ListenerStoppedError):
             raise errors.timed_out() from None
+        self._check_not_diverged()
         return self._usable()
 
     async def serializable(self) -> MetadataState:
         """A state with every write that this endpoint has answered. No voter is needed once the
         endpoint has caught up. Errors are as for :meth:`linearizable`."""
+        self._check_not_diverged()
         if not self._is_usable:
             if not self._replica.ready.is_set() or self.state.level < ETCD_LEVEL:
                 return await self.linearizable()
@@ -184,7 +186,9 @@ class Keyspace:
         return await self.applied(self._written, self.request_s)
 
     def serializable_now(self) -> MetadataState | None:
-        """As :meth:`serializable`; None if that would wait."""
+        """As :meth:`serializable`; None if that would wait or fail."""
+        if self._replica.differences.why:
+            return None
         return self.state if self._is_usable and self.listener.applied >= self._written else None
 
     async def applied(self, slot: int, deadline_s: float) -> MetadataState:
@@ -196,6 +200,10 @@ class Keyspace:
             except (DeadlineError, ListenerStoppedError):
                 raise errors.timed_out() from None
         return self.state
+
+    def _check_not_diverged(self) -> None:
+        if why := self._replica.differences.why:
+            raise etcd_error(Code.UNAVAILABLE, f"this endpoint {why}")
 
     def _usable(self) -> MetadataState:
         """The newest state in memory. Raises :class:`RpcError` unless the cluster can serve etcd's

@@ -40,7 +40,7 @@ class RingFigures:
         """Keep ``newest`` up to date, until cancelled."""
         seen = None
         while True:
-            state, spent_s = listener.state, 0.0
+            state, spent_s = listener.last_known().state, 0.0
             # A report on a node that is no member gets too old without any change of the state.
             is_due = state is not seen or any(ring.stuck_nodes for ring in self.newest)
             if is_due and (state.nodes or self.newest):

@@ -36,7 +36,7 @@ class GroupFigures:
         """Keep ``newest`` up to date, until cancelled."""
         seen = None
         while True:
-            state, spent_s = listener.state, 0.0
+            state, spent_s = listener.last_known().state, 0.0
             # While the listener catches up, past events would be dated to the present.
             if listener.ready and state.config is not seen:
                 seen = state.config

@@ -90,8 +90,8 @@ MUTANTS = (
         "listener-rings-after-failure",
         "a listener that has failed gives no ring",
         "listeners/reads.py",
-        "self._noting_read(replica).check()\n        return replica.view\n",
-        "self._noting_read(replica)\n        return replica.view\n",
+        "        replica.check()\n        if why := self._why_frozen():",
+        "        if why := self._why_frozen():",
         "listeners/test_memory_reads.py::test_a_failed_listener_fails_every_read_and_request",
     ),
 )

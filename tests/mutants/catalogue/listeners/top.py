@@ -246,6 +246,59 @@ MUTANTS = (
         "listeners/reads.py",
         " and is_sound and not self._why_frozen()",
         " and is_sound",
-        "listeners/test_frozen.py::test_any_read_of_a_closed_listener_answers_and_warns_once[ready]",
+        "listeners/test_frozen.py::test_a_closed_listener_refuses_reads_once_its_state_is_old",
+    ),
+    one(
+        "refused-read-frozen",
+        "a listener that no longer follows refuses to read an old state",
+        "listeners/reads.py",
+        "            if age_ms >= FROZEN_MS:",
+        "            if age_ms < 0:",
+        "listeners/test_frozen.py::test_a_closed_listener_refuses_reads_once_its_state_is_old",
+    ),
+    one(
+        "refused-read-new",
+        "a new listener does not say that keys are missing",
+        "listeners/reads.py",
+        "            self._check_has_slot()\n",
+        "            pass\n",
+        "listeners/test_refused_reads.py"
+        "::test_a_listener_without_a_state_refuses_whatever_it_has_waited_for",
+    ),
+    one(
+        "refused-read-slot-zero",
+        "slot 0 does not make a new listener readable",
+        "listeners/changes.py",
+        "        if slot > 0:",
+        "        if slot >= 0:",
+        "listeners/test_refused_reads.py"
+        "::test_a_listener_without_a_state_refuses_whatever_it_has_waited_for",
+    ),
+    one(
+        "refused-read-own-wait",
+        "a stored state is read only if the program has seen a timeout",
+        "listeners/blocking.py",
+        "catch_up(self._listener, left_s)",
+        "self._listener.wait_ready(left_s)",
+        "listeners/test_refused_reads.py"
+        "::test_a_blocking_listeners_own_wait_does_not_count_as_wait_ready",
+    ),
+    one(
+        "refused-read-diverged",
+        "a diverged listener refuses reads",
+        "listeners/reads.py",
+        "        check_not_diverged(self._own_name(), replica)\n",
+        "",
+        "listeners/test_refused_reads.py"
+        "::test_a_diverged_listener_keeps_only_sql_status_and_last_known",
+    ),
+    one(
+        "refused-read-diverged-subscriber",
+        "a diverged listener delivers no changes",
+        "listeners/changes.py",
+        "                window.check()\n",
+        "                pass\n",
+        "listeners/test_refused_reads.py"
+        "::test_a_diverged_listener_keeps_only_sql_status_and_last_known",
     ),
 )
