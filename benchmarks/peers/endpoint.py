@@ -101,7 +101,8 @@ class TrexEndpoints(Trex):
         ports = opened.enter_context(closing(PortBlock())).ports[: nodes or 1]
         self._addresses = [f"127.0.0.1:{port}" for port in ports]
         cluster.authority.issue(Grant("etcd", "writer"), cluster.credentials("etcd"))
-        run = "trex_paxos.listeners", "run", *([] if has_store else ["--no-store"])
+        run = "trex_paxos.listeners", "run", "--etcd-insecure"
+        run += () if has_store else ("--no-store",)
         names = [f"here-{port}" for port in ports]
         self._listeners = [
             cluster.start(name, *run, "--name", name, "--dir", place / name, "--etcd", address)

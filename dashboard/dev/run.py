@@ -147,7 +147,7 @@ class DevCluster(LocalCluster):
         for voter in self.voter_ids:
             self.start(f"voter-{voter}", module, "run", "--id", str(voter), *options)
         place = ("--name", LISTENER, "--dir", self.directory / LISTENER, "--http", self.http)
-        served = ("--http-write", "--etcd", self.etcd)
+        served = ("--http-write", "--http-insecure", "--etcd", self.etcd, "--etcd-insecure")
         self.start(LISTENER, "trex_paxos.listeners", "run", *place, *served)
         self._raise_levels()
         if service:

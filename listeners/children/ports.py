@@ -49,7 +49,7 @@ from trex_paxos.listeners.listener import (
 from trex_paxos.node.listener.ring_vitals import RingFigures
 from trex_paxos.partitions.listener.group_vitals import GroupFigures
 from trex_paxos.runtime.aio.lazy_timers import sleep_at_least
-from trex_paxos.runtime.http.binding import Callers, HttpOptions, is_exposed
+from trex_paxos.runtime.http.binding import UNIX, Callers, HttpOptions, is_exposed
 from trex_paxos.runtime.http.users import read_users
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.optional import OptionalPart
@@ -88,6 +88,10 @@ class Ports:
         if web.callers.needs_certificate:
             check_cert_auth(ports, client_ca)
         self._is_plain = check_ports(ports, client_ca, users)
+        if http_write and not (users or web.token):
+            check_is_protected(ports[0], "--http-write", "--http-token, --users")
+        if etcd and not users:
+            check_is_protected(ports[1], "--etcd", "--users")
         self._unlimited_ca = None if users else client_ca
         self._service: Supervisor | None = None
         self._endpoint: EtcdChild | None = None
@@ -101,7 +105,8 @@ class Ports:
             if http_write:
                 check_writer(wanted.writer, wanted.cluster)
                 setup = replace(setup, writer=wanted.writer)
-            if (etcd or http_write) and web.callers != Callers():
+            limits_tokens = web.token and not web.http.startswith(UNIX)
+            if (etcd or http_write) and (limits_tokens or web.callers != Callers()):
                 setup = replace(setup, ceiling=wanted.writer)
             self._service = stack.enter_context(service(web, setup, self._of_http.append))
         if etcd:
@@ -208,6 +213,17 @@ class PortTls(NamedTuple):
         if not self.address or self.is_insecure:
             return False
         return self.certificate is not None or is_exposed(self.option, self.address)
+
+
+def check_is_protected(port: PortTls, feature: str, logins: str) -> None:
+    """Raise :class:`ConfigError` if ``port``, which has none of the options ``logins``, would offer
+    ``feature`` to every local user without the operator's consent."""
+    if not (port.has_tls or port.is_insecure or port.address.startswith(UNIX)):
+        raise ConfigError(
+            f"{feature} would let every local user read and change keys at {port.address}, because "
+            f"that port has no login. Add {logins} or {port.option}-certificate, or use "
+            f"{port.option} unix:PATH. If you trust every local user, add {port.option}-insecure"
+        )
 
 
 def check_cert_auth(ports: tuple[PortTls, ...], client_ca: Path | None) -> None:

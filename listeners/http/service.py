@@ -21,7 +21,7 @@ from typing import Final, TypeAlias
 
 import anyio
 from msgspec.structs import replace
-from starlette.types import Receive, Scope, Send
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from trex_paxos.core.monitoring.certificates import Standing
 from trex_paxos.core.monitoring.vitals import EtcdState, decode_vitals
@@ -30,11 +30,12 @@ from trex_paxos.listeners.children.child import asked_to_end, open_follower, run
 from trex_paxos.listeners.children.last_state import STATE_MARK, StateReceiver
 from trex_paxos.listeners.children.launcher import HttpSetup, decode_setup
 from trex_paxos.listeners.http.age import own_age, reported_age, with_age
+from trex_paxos.listeners.http.anonymous import without_keys
 from trex_paxos.listeners.http.app import Writes, application_with
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.runtime.http.auth import OPEN_PATHS, SQL_PATH, Guarded
-from trex_paxos.runtime.http.binding import proofs
+from trex_paxos.runtime.http.binding import Callers, proofs
 from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.runtime.http.credentials import Tls, Tokens, port_trouble
 from trex_paxos.runtime.http.logins import Logins
@@ -45,6 +46,10 @@ from trex_paxos.runtime.supervisor import reporter
 RULES_S: Final = 2.0
 """How long a starting port leaves callers in the socket's queue, until it knows the rules. Without
 them, TLS drops a rule's holders."""
+_TO_OPEN: Final = (
+    "For other requests, start the listener with --http-token, --users or --http unix:PATH. To "
+    "show all data to every local user, add --http-insecure"
+)
 OpenWrites: TypeAlias = Callable[[Listener, HttpSetup], AbstractAsyncContextManager[Writes]]
 """Opens the operations that write. Supplied by ``trex_paxos.listeners.writes``, because a listener
 may not import a client.
@@ -96,11 +101,15 @@ async def guarded(
         users=users,
         authorities=tls.authorities if tls else None,
         ceiling=_ceiling(listener, setup.ceiling),
+        ceiling_is_for_tokens=callers == Callers(),
         is_plain=is_plain,
         needs_certificate=callers.needs_certificate,
         ruled=tls.admit_by(replica.access.outside_rules) if tls else None,
     )
-    async with serving(with_age(Guarded(either, guard, watch.knows_more), age_at), sock, tls):
+    app: ASGIApp = either
+    if setup.site.host and not (tls or tokens or users or callers.is_insecure):
+        app = without_keys(app, _TO_OPEN)
+    async with serving(with_age(Guarded(app, guard, watch.knows_more), age_at), sock, tls):
         yield
 
 

@@ -54,7 +54,7 @@ class Endpoint:
             assert old.terminate(SOON_S) == 0
         own = (self._cluster.credentials() / "ca.pem").read_bytes()
         folder = COMPANY.issue("gate", **options).write(self._cluster.directory / name, own)
-        words = ("--etcd", f"{HOST}:{self._port}", "--write-credentials", folder)
+        words = ("--etcd", f"{HOST}:{self._port}", "--etcd-insecure", "--write-credentials", folder)
         event(start(self._cluster, *words, *more), "listener.etcd.ready")
 
     def status(self, key):
@@ -124,7 +124,7 @@ def test_ports_whose_write_credentials_get_no_rights_are_not_ready_and_say_why(
         assert ran.code == 0, ran.err
 
     http = f"--http={HOST}:{ports[1]}", "--http-write", f"--health={HOST}:{ports[2]}"
-    endpoint.restart("valid", *http)
+    endpoint.restart("valid", *http, "--http-insecure")
     event(cluster.children["here"], "listener.http.ready")
     with client(ports[2]) as health:
         until(blamed)

@@ -112,7 +112,7 @@ def test_three_endpoints_list_each_other_but_not_one_that_only_reads(tmp_path):
         for name, port in zip("abcd", ports, strict=True):
             more = [f"--write-credentials={cluster.credentials('listener')}"] * (name == "d")
             options = f"--name={name}", f"--dir={tmp_path / name}", f"--etcd=127.0.0.1:{port}"
-            cluster.start(name, "trex_paxos.listeners", "run", *options, *more)
+            cluster.start(name, "trex_paxos.listeners", "run", *options, "--etcd-insecure", *more)
 
         def urls(port):
             with client(port) as web:

@@ -53,7 +53,9 @@ def test_one_process_serves_etcd_and_leaves_an_old_store_as_it_is(cluster, ports
     asyncio.run(stored(red))
     before = (folder / "store.duckdb").read_bytes()
 
-    listener = start(cluster, f"--etcd=127.0.0.1:{ports[0]}", TREX_LISTENER_NO_STORE="1")
+    listener = start(
+        cluster, f"--etcd=127.0.0.1:{ports[0]}", "--etcd-insecure", TREX_LISTENER_NO_STORE="1"
+    )
     pid = event(listener, "listener.etcd.ready")["pid"]
     with client(ports[0]) as web:
         revision = int(put(web).json()["header"]["revision"])
@@ -87,6 +89,7 @@ def test_http_writes_once_resets_a_follower_and_says_that_sql_is_off(cluster, po
     cluster.start_voters()
     cluster.authority.issue(Grant("etcd", "writer"), cluster.credentials("etcd"))
     addresses = f"--http=127.0.0.1:{ports[0]}", f"--etcd=127.0.0.1:{ports[1]}"
+    addresses += "--http-insecure", "--etcd-insecure"
     listener = start(cluster, "--no-store", "--http-write", *addresses)
     event(listener, "listener.http.ready")
     with client(ports[0]) as web:

@@ -34,7 +34,13 @@ pytestmark = pytest.mark.e2e
 
 def test_it_follows_its_credentials_is_restarted_and_has_metrics(cluster, ports):
     cluster.start_voters()
-    listener = start(cluster, "--etcd", f"127.0.0.1:{ports[0]}", f"--health=127.0.0.1:{ports[1]}")
+    listener = start(
+        cluster,
+        "--etcd",
+        f"127.0.0.1:{ports[0]}",
+        "--etcd-insecure",
+        f"--health=127.0.0.1:{ports[1]}",
+    )
     with (
         client(ports[0]) as web,
         client(ports[1]) as health,
@@ -88,7 +94,9 @@ def test_a_proxy_is_allowed_for_one_port_and_the_old_variable_names_the_credenti
     cluster.authority.issue(Grant("other", "writer"), folder)
     address = f"127.0.0.1:{ports[0]}"
     options = f"--etcd={address}", "--etcd-allow-host=A.example", "--http-allow-host=b.example"
-    listener = start(cluster, *options, TREX_LISTENER_ETCD_CREDENTIALS=str(folder))
+    listener = start(
+        cluster, *options, "--etcd-insecure", TREX_LISTENER_ETCD_CREDENTIALS=str(folder)
+    )
     event(listener, "listener.etcd.ready")
 
     def put(**headers):
@@ -122,7 +130,8 @@ def test_it_serves_on_a_unix_socket_and_ends_with_its_listener(cluster):
 def test_the_doctor_sees_an_endpoint_and_does_not_count_its_follower(cluster, ports):
     cluster.start_voters()
     cluster.authority.issue(Grant("etcd", "writer"), cluster.credentials("etcd"))
-    pid = event(start(cluster, f"--etcd=127.0.0.1:{ports[0]}"), "listener.etcd.ready")["pid"]
+    listener = start(cluster, f"--etcd=127.0.0.1:{ports[0]}", "--etcd-insecure")
+    pid = event(listener, "listener.etcd.ready")["pid"]
     doctor = [Path(sys.executable).with_name("trex"), "doctor", "--json"]
 
     def says(*words):

@@ -67,7 +67,7 @@ class Endpoint:
 
     def start(self) -> None:
         name, place = self.name, self.cluster.directory / self.name
-        options = "--name", name, "--dir", place, "--etcd", self.address
+        options = "--name", name, "--dir", place, "--etcd", self.address, "--etcd-insecure"
         self.cluster.start(name, "trex_paxos.listeners", "run", *options)
 
     async def started(self, since: int = 0) -> None:

@@ -16,7 +16,7 @@ from trex_paxos.listeners.http import service
 from trex_paxos.listeners.writes.routes import open_writes
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.http.binding import Site
+from trex_paxos.runtime.http.binding import Callers, Site
 from trex_paxos.runtime.http.credentials import Tls
 from trex_paxos.voters.driver.pipeline import Pipeline
 
@@ -70,7 +70,7 @@ async def serving(cluster, directory, writer=None, *, tls=False, tokens=None, ce
     config, _ = read_cluster(cluster.config_path)
     own, number = cluster.credentials("listener"), next(_numbers)
     writer = issued(cluster, Grant("etcd", "writer")) if writer is None else writer or None
-    site = Site(host="127.0.0.1", **site)
+    site = Site(host="127.0.0.1", callers=Callers(is_insecure=not tls), **site)
     setup = HttpSetup(config, own, "web", directory / "sql", site, writer, ceiling)
     secure = Tls(Credentials(own, config.cluster_id_bytes), None) if tls else None
     async with (

@@ -64,7 +64,7 @@ def test_an_archive_restarts_although_the_file_of_tokens_is_gone(cluster, ports)
 def test_a_listener_follows_without_starlette(store, cluster, ports, damage):
     cluster.start_voters()
     addresses = f"--health=127.0.0.1:{ports[0]}", f"--etcd=127.0.0.1:{ports[1]}"
-    listener = start(cluster, *addresses, *store)
+    listener = start(cluster, *addresses, "--etcd-insecure", *store)
     event(listener, "listener.ready")
     line = listener.wait_for_line('.*"process.output.written".*damaged.*', SOON_S)[0]
     assert json.loads(line)["why"].startswith("Traceback")

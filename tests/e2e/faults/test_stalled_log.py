@@ -73,6 +73,7 @@ def test_a_listener_and_its_port(trex_client, tmp_path):
     with closing(PortBlock()) as block:
         port = block.ports[0]
         flags = ("--name", "one", "--dir", tmp_path / "one", "--http", f"127.0.0.1:{port}")
+        flags += ("--http-insecure",)
         with stalled(sys.executable, "-m", "trex_paxos.listeners", "run", *flags) as (listener, _):
             until(lambda: answers(port, "/v1/config/key"))
             stop(listener)

@@ -22,6 +22,7 @@ def test_idle_children_work_after_all_voters_were_exchanged_and_after_a_kill(clu
     own = cluster.directory / "own"  # it never gets the new voter's address or key
     shutil.copytree(cluster.credentials("listener"), own)
     addresses = f"--etcd=127.0.0.1:{ports[0]}", f"--http=127.0.0.1:{ports[1]}"
+    addresses += "--etcd-insecure", "--http-insecure"
     listener = start(cluster, *addresses, "--http-write", f"--credentials={own}")
     pids = [event(listener, f"listener.{child}.ready")["pid"] for child in ("etcd", "http")]
     with client(ports[0]) as etcd, client(ports[1]) as web:

@@ -13,6 +13,7 @@ import pytest
 from tests.command import trex_user
 from tests.core.metadata.members.controlled import joining, kept
 from tests.etcd.processes import SOON_S, client, cluster, event, ports, put, start  # noqa: F401
+from tests.listeners.http.served import TOKEN, token_file
 from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import Grant
@@ -129,18 +130,28 @@ def test_no_port_is_healthy_while_the_file_cannot_be_used(file, ports):  # noqa:
             assert etcd.get("/health").status_code == status
 
 
-@pytest.mark.parametrize("has_users", [True, False], ids=["users", "as released"])
-def test_the_endpoints_credentials_limit_a_port_that_only_reads(cluster, ports, has_users):  # noqa: F811
-    path = cluster.directory / "users.json"
+@pytest.mark.parametrize("login", ["users", "token", "unix"])
+def test_the_endpoints_credentials_limit_a_port_that_only_reads(cluster, ports, login):  # noqa: F811
+    path, socket = cluster.directory / "users.json", cluster.directory / "http.sock"
     trex_user(path, "add root --role admin", "secret")
-    start_with_limits(cluster, ports, *[f"--users={path}"] * has_users)
-    with client(ports[0]) as web:
-        web.auth = ("root", "secret")
+    with_token = f"--http-token={token_file(cluster.directory, TOKEN)}", "--etcd-insecure"
+    options = {
+        "users": [f"--users={path}"],
+        "token": with_token,
+        "unix": [*with_token, f"--http=unix:{socket}"],
+    }
+    start_with_limits(cluster, ports, *options[login])
+    transport = httpx.HTTPTransport(uds=str(socket) if login == "unix" else None)
+    url = f"http://127.0.0.1:{ports[0]}"
+    with httpx.Client(base_url=url, transport=transport, timeout=SOON_S) as web:
+        web.headers["authorization"] = f"Bearer {TOKEN}"
+        if login == "users":
+            web.auth = ("root", "secret")
         answers = [
             web.get(f"/v1/config/{key}?read=linearizable&wait={SOON_S:.0f}s").status_code
             for key in ("shared/a", "other/a")
         ]
-    assert answers == [200, 403 if has_users else 200]
+    assert answers == [200, 200 if login == "unix" else 403]
 
 
 def test_a_listener_does_not_start_with_users_that_others_can_read(cluster, ports):  # noqa: F811

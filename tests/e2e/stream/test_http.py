@@ -159,7 +159,7 @@ def test_events_and_status_pass_nginx_under_its_own_name(tmp_path):
         here.start(
             "web",
             *("trex_paxos.listeners", "run", "--name", "web", "--dir", tmp_path / "web"),
-            *("--http", f"127.0.0.1:{listener_port}"),
+            *("--http", f"127.0.0.1:{listener_port}", "--http-insecure"),
             *("--http-allow-host", "trex.example", "--http-allow-origin", page),
         ).wait_for_line("listener.http.ready", DEADLINE_S)
         command = [NGINX, "-p", tmp_path, "-e", "stderr", "-c", conf]

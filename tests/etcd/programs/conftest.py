@@ -28,7 +28,7 @@ def served():
         address = f"127.0.0.1:{block.ports[0]}"
         cluster.authority.issue(Grant("etcd", "writer"), cluster.credentials("etcd"))
         options = "--name", "here", "--dir", cluster.directory / "here", "--etcd", address
-        listener = cluster.start("here", "trex_paxos.listeners", "run", *options)
+        listener = cluster.start("here", "trex_paxos.listeners", "run", *options, "--etcd-insecure")
         cluster.start_voters()
         listener.wait_for_line('"listener.etcd.ready"', SOON_S)
         with httpx.Client(trust_env=False, timeout=SOON_S) as web:

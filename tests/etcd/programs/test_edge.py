@@ -37,7 +37,7 @@ def cluster():
         cluster.authority.issue(Grant("etcd", "writer"), cluster.credentials("etcd"))
         cluster.start_voters()
         options = "--name", "here", "--dir", cluster.directory / "here", "--etcd", ETCD
-        listener = cluster.start("here", "trex_paxos.listeners", "run", *options)
+        listener = cluster.start("here", "trex_paxos.listeners", "run", *options, "--etcd-insecure")
         listener.wait_for_line('"listener.etcd.ready"', SOON_S)
         yield cluster
         for child in cluster.children.values():  # shown if the test fails

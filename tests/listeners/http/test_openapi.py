@@ -18,7 +18,7 @@ from trex_paxos.core.metadata.commands import BytesPut, LevelRaise, MemberJoin
 from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http import service
-from trex_paxos.runtime.http.binding import Site
+from trex_paxos.runtime.http.binding import Callers, Site
 
 pytestmark = pytest.mark.anyio
 DEADLINE_S = 60
@@ -48,7 +48,8 @@ async def port(tmp_path):
     ):
         await listener.wait_stored(backbone.tip, DEADLINE_S)
         sql = await tasks.start(listener.serve_sql)
-        setup = HttpSetup(backbone.cluster, where, "web", sql, Site(host="127.0.0.1"))
+        site = Site(host="127.0.0.1", callers=Callers(is_insecure=True))
+        setup = HttpSetup(backbone.cluster, where, "web", sql, site)
         sock = listening()
         async with service.guarded(listener, setup, sock, None, None):
             yield sock.getsockname()[1]

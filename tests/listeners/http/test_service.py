@@ -77,7 +77,8 @@ async def serving(backbone, listener, tmp_path):
         sock = listening()
         port = sock.getsockname()[1]
         where = folder(backbone.cluster, "listener")
-        site = Site(host="127.0.0.1", **allowed)
+        callers = binding.Callers(is_insecure=not (tokens or tls))
+        site = Site(host="127.0.0.1", callers=callers, **allowed)
         setup = HttpSetup(backbone.cluster, where, "web", tmp_path / "sql", site)
         async with service.guarded(listener, setup, sock, tokens, tls):
             yield Web(port)

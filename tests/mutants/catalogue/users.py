@@ -22,6 +22,8 @@ PLAIN = PORTS + "other_machines_get_plain_text_only_with_the_option"
 PAGES = PORTS + "plain_text_admits_programs_but_no_web_page"
 USELESS = PORTS + "options_that_would_protect_nothing_are_refused"
 READS = "e2e/security/test_users.py::test_the_endpoints_credentials_limit_a_port_that_only_reads"
+ANONYMOUS = "listeners/http/test_anonymous.py::test_"
+CONSENT = ANONYMOUS + "writes_and_etcd_start_only_with_a_login_or_consent"
 UNIT = "runtime/test_users.py::test_"
 SIGNED = UNIT + "only_the_signature_makes_a_certificate_one_of_the_cluster"
 PROOF = UNIT + "with_users_everybody_needs_a_proof"
@@ -89,8 +91,13 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("before-no-login", "without users, the member list needs a certificate", "src/trex_paxos/etcd/guard.py", "users is not None and visitor.is_before_login", "visitor.is_before_login", "etcd/test_guard.py::test_only_probes_need_no_certificate"),
     ("probe-of-a-page", "no web page reads a probe", "src/trex_paxos/etcd/guard.py", "                guard.check_page(shown)\n", "", "etcd/test_guard.py::test_only_probes_need_no_certificate"),
     ("ceiling-unread", "the limit of the write credentials is read", CERTIFICATES, "        return self._grant\n", "        return None\n", READS + "[users]"),
-    ("ceiling-needs-writes", "the write credentials limit an HTTP port that only reads", PORTS_SETUP, "if (etcd or http_write) and web", "if http_write and web", READS + "[users]"),
-    ("ceiling-unasked", "without a new option, HTTP reads what it did", PORTS_SETUP, " and web.callers != Callers():", ":", READS + "[as released]"),
+    ("ceiling-needs-writes", "the write credentials limit an HTTP port that only reads", PORTS_SETUP, "if (etcd or http_write) and (", "if http_write and (", READS + "[users]"),
+    ("ceiling-on-unix", "the write credentials do not limit a Unix socket", PORTS_SETUP, " and not web.http.startswith(UNIX)", "", READS + "[unix]"),
+    ("ceiling-skips-tokens", "the write credentials limit what a token reads", PORTS_SETUP, "(limits_tokens or web", "(web", READS + "[token]"),
+    ("ceiling-on-certificates", "a token's limit does not bind a certificate", GUARD, 'caller.proof != "token"', "False", ANONYMOUS + "the_write_credentials_limit_a_token_but_no_certificate"),
+    ("anonymous-reads-keys", "a loopback port without a login serves no keys", "listeners/http/service.py", "app = without_keys(app, _TO_OPEN)", "pass", ANONYMOUS + "a_port_without_a_login_serves_routes_but_no_keys"),
+    ("anonymous-writes", "--http-write needs a login or --http-insecure", PORTS_SETUP, "if http_write and not (users or web.token):", "if False:", CONSENT + "[http write---http-insecure]"),
+    ("anonymous-etcd", "a token does not count as a login of --etcd", PORTS_SETUP, "if etcd and not users:", "if etcd and not (users or web.token):", CONSENT + "[etcd http token---etcd-insecure]"),
     ("authority-unasked", "an open connection needs its authority", GUARD, "if time.time() < until_s:", "if True:", OPEN),
     ("authority-expired", "an authority vouches only until it expires", GUARD, "if time.time() < until_s:", "if until_s:", OPEN),
     ("intermediate-expired", "every certificate of a chain expires", CHAINS, "        until_s = min(until_s, link.not_after_s)", "        until_s = link.not_after_s", OPEN),

@@ -38,8 +38,9 @@ def lines(checkout: Path) -> set[str]:
     with session.cluster(1) as cluster:
         opened = session.ports("trex-listener run", "--http", "--health", "--etcd")
         writes = ["--http-write"] if session.has("trex-listener run", "--http-write") else []
+        insecure = [f"{flag}-insecure" for flag in opened if flag != "--health"]
         cluster.start_voters()
-        session.start_listener(cluster, *options(opened), *writes)
+        session.start_listener(cluster, *options(opened), *writes, *insecure)
         session.trex("config put", "colour green")
         session.trex("members join", "one --address 127.0.0.1:1 --zone a --attribute rack=r1")
         session.trex("watch", "--since 0 --count 2")

@@ -46,7 +46,8 @@ async def listener_of(cluster, *options):
     """A client of a new listener's port."""
     with closing(PortBlock()) as block:
         address = f"127.0.0.1:{block.ports[0]}"
-        await run_sync(event, start(cluster, f"--http={address}", *options), "listener.http.ready")
+        listener = start(cluster, f"--http={address}", "--http-insecure", *options)
+        await run_sync(event, listener, "listener.http.ready")
         async with httpx.AsyncClient(
             base_url=f"http://{address}", timeout=None, trust_env=False
         ) as web:

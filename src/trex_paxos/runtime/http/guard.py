@@ -10,6 +10,8 @@ TLS                holders of a token, of a cluster certificate that is valid an
                    of a certificate that a rule of the cluster admits (``core.access.outside``)
 =================  ============================================================================
 
+On loopback without a login, ``listeners.http.anonymous`` limits what the callers may request.
+
 If a token file or a users file is configured, every caller needs a token, a password or a
 certificate. A certificate from a CA in ``--client-ca`` identifies the user in its common name. With
 ``--client-cert-auth``, every caller must present a certificate, and a user who has a password must
@@ -81,7 +83,7 @@ class Admitted(NamedTuple):
     proof: Literal["certificate", "user", "token"] | None
     ceiling: Grant | None = None
     """A further limit on what the caller reads: the rights of the listener's own write credentials,
-    if they are to limit all callers."""
+    if they are to limit this caller."""
 
 
 def _check_unreadable(session: ssl.SSLObject, rules: OutsideRules) -> None:
@@ -121,7 +123,9 @@ class Guard:
     """The authorities of ``--client-ca``. TLS passes their certificates, which can claim any
     grant."""
     ceiling: Callable[[], Grant | None] | None = None
-    """Returns the rights of the write credentials, if they are to limit what all callers read."""
+    """Returns the rights of the write credentials, if they are to limit what callers read."""
+    ceiling_is_for_tokens: bool = False
+    """True if ``ceiling`` limits only the callers who present a token."""
     is_plain: bool = False
     """True if other machines can connect without TLS. Then ``is_local`` is false."""
     needs_certificate: bool = False
@@ -139,7 +143,9 @@ class Guard:
         self.check_page(shown)
         try:
             caller = self._caller(shown)
-            return caller._replace(ceiling=self.ceiling()) if self.ceiling else caller
+            if self.ceiling is None or (self.ceiling_is_for_tokens and caller.proof != "token"):
+                return caller
+            return caller._replace(ceiling=self.ceiling())
         except RefusedError as refusal:
             self.log(shown, refusal)
             raise

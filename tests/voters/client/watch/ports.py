@@ -18,7 +18,7 @@ from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http.service import guarded
 from trex_paxos.listeners.options import DEFAULT_OPTIONS
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.http.binding import Site
+from trex_paxos.runtime.http.binding import Callers, Site
 from trex_paxos.runtime.http.credentials import Tls
 
 KINDS = ("http", "etcd")
@@ -65,9 +65,8 @@ class Ports:
             admit = admitting(here.listener, "127.0.0.1", is_local=not tls)
             port = serving(here.handlers, sock, tls, admit)
         else:
-            setup = HttpSetup(
-                self.config, self.base, "web", self.base / "none", Site(host="127.0.0.1")
-            )
+            site = Site(host="127.0.0.1", callers=Callers(is_insecure=not tls))
+            setup = HttpSetup(self.config, self.base, "web", self.base / "none", site)
             port = guarded(here.listener, setup, sock, None, tls)
         await self.stack.enter_async_context(port)
         return address
