@@ -53,6 +53,12 @@ def test_the_port_only_reads(machine, run_dir, trex_client):
     assert stat.S_IMODE((run_dir / "agent.sock").stat().st_mode) == 0o600
     machine.until(lambda: request(machine.port, "/v1/members")[0] == 200)
     assert b"trex_listener_" in request(machine.port, "/metrics")[1]
+    for path in ("/v1/config", "/v1/config/a", "/v1/changes"):
+        status, body = request(machine.port, path)
+        assert status == 403 and b"http_insecure" in body
+    machine.write("open", "http_insecure = true")
+    machine.do("reload")
+    machine.until(lambda: request(machine.port, "/v1/config")[0] == 200)
     assert request(machine.port, "/v1/config/a", "PUT", body="1")[0] == 405
     assert trex_client.get("a") is None
     assert request(machine.port, "/v1/sql", "POST", body="select 1")[0] == 403

@@ -339,7 +339,8 @@ class ListenerThread:
             if sock := self._sockets.get(settings.http):
                 from trex_paxos.agent.port import AGENT_METRICS, Port
 
-                port = Port(sock, stack, [(AGENT_METRICS, self._reaches_voters), *metrics])
+                reports = [(AGENT_METRICS, self._reaches_voters), *metrics]
+                port = Port(sock, stack, reports, is_insecure=settings.http_insecure)
             await self._part.run_with_retries(
                 partial(self._try_to_follow, port, stopping), stopping
             )

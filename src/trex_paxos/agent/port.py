@@ -15,6 +15,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from trex_paxos.core.monitoring.metrics import Metric
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.core.stream.freshness import OLD_MS
+from trex_paxos.listeners.http.anonymous import without_keys
 from trex_paxos.listeners.http.app import application
 from trex_paxos.listeners.listener import Listener, replica_of, report_http
 from trex_paxos.runtime.http.auth import OPEN_PATHS, SQL_PATH, Guarded
@@ -31,10 +32,17 @@ AGENT_METRICS: Final = (
         lambda reaches_voters, _: reaches_voters(),
     ),
 )
+_TO_OPEN: Final = (
+    'For other requests, set `http = "unix:PATH"` in the agent\'s configuration. To show all data '
+    "to every local user, set `http_insecure = true`"
+)
 
 
-def _reads(listener: Listener, metrics: Reports) -> ASGIApp:
-    api, monitor = application(listener), Monitor(metrics)
+def _reads(listener: Listener, metrics: Reports, *, shows_keys: bool) -> ASGIApp:
+    api: ASGIApp = application(listener)
+    if not shows_keys:
+        api = without_keys(api, _TO_OPEN)
+    monitor = Monitor(metrics)
     health = monitor.application(status=False)
 
     async def answer(scope: Scope, receive: Receive, send: Send) -> None:
@@ -67,10 +75,14 @@ async def _not_ready(metrics: Reports, scope: Scope, receive: Receive, send: Sen
 
 class Port:
     """Serves on duplicates of ``sock``, so that it stays open from one server to the next. The
-    stack ``refusing`` holds the server that answers with 503."""
+    stack ``refusing`` holds the server that answers with 503. ``is_insecure`` is the setting
+    ``http_insecure``."""
 
-    def __init__(self, sock: socket.socket, refusing: AsyncExitStack, metrics: Reports) -> None:
+    def __init__(
+        self, sock: socket.socket, refusing: AsyncExitStack, metrics: Reports, *, is_insecure: bool
+    ) -> None:
         self._sock = sock
+        self._is_insecure = is_insecure
         self._metrics = metrics
         self._refusing = refusing
         self._refuses = False
@@ -90,6 +102,6 @@ class Port:
         host = "" if self._sock.family == socket.AF_UNIX else self._sock.getsockname()[0]
         guard = Guard(replica_of(listener).cluster_id, lambda: None, host, is_local=True)
         report_http(listener, EtcdState.ONLY_READS)
-        reads = _reads(listener, self._metrics)
+        reads = _reads(listener, self._metrics, shows_keys=self._is_insecure or not host)
         async with serving(Guarded(reads, guard), self._sock.dup(), drains=True):
             await stopping.wait()

@@ -145,6 +145,8 @@ def _add(settings: Settings, file: Path) -> None:
         claim(key)
     if top.http:
         settings.http = _local_address(top.http, folder)
+    if top.http_insecure:
+        settings.http_insecure = True
     if top.store:
         settings.store = folder / top.store
     if "history" in keys:

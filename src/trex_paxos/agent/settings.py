@@ -47,6 +47,8 @@ class TopTable(Struct, frozen=True):
 
     http: str = ""
     """Where to serve lookups, `/readyz` and `/metrics`: a loopback HOST:PORT, or unix:PATH."""
+    http_insecure: bool = False
+    """Also serve keys and changes at a loopback `http` port, which every local user can call."""
     store: str = ""
     """The store's directory. Query it with `trex sql --dir`, since `http` serves no SQL."""
     history: int | str = "auto"
@@ -255,6 +257,7 @@ class Settings(Struct):
 
     name: str
     http: str = ""
+    http_insecure: bool = False
     store: Path | None = None
     history: int | str = "auto"
     dns: DnsTable | None = None

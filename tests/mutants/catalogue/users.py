@@ -96,6 +96,7 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("ceiling-skips-tokens", "the write credentials limit what a token reads", PORTS_SETUP, "(limits_tokens or web", "(web", READS + "[token]"),
     ("ceiling-on-certificates", "a token's limit does not bind a certificate", GUARD, 'caller.proof != "token"', "False", ANONYMOUS + "the_write_credentials_limit_a_token_but_no_certificate"),
     ("anonymous-reads-keys", "a loopback port without a login serves no keys", "listeners/http/service.py", "app = without_keys(app, _TO_OPEN)", "pass", ANONYMOUS + "a_port_without_a_login_serves_routes_but_no_keys"),
+    ("anonymous-at-agent", "the agent's loopback port serves no keys", "src/trex_paxos/agent/port.py", "if not shows_keys:", "if False:", "agent/test_rights.py::test_the_port_only_reads"),
     ("anonymous-writes", "--http-write needs a login or --http-insecure", PORTS_SETUP, "if http_write and not (users or web.token):", "if False:", CONSENT + "[http write---http-insecure]"),
     ("anonymous-etcd", "a token does not count as a login of --etcd", PORTS_SETUP, "if etcd and not users:", "if etcd and not (users or web.token):", CONSENT + "[etcd http token---etcd-insecure]"),
     ("authority-unasked", "an open connection needs its authority", GUARD, "if time.time() < until_s:", "if True:", OPEN),
