@@ -118,13 +118,13 @@ def answer_query(
         refuse(caller, request.id, RefusalReason.MALFORMED, replica.why_inadmissible(request.query))
         return
     try:
-        body = replica.query_for(caller.holder.grant, request.query)
+        slot, body = replica.query_for(caller.holder.grant, request.query)
     except QueryFailed as error:
         message = message_of(error.__cause__ or error)
         detail = f"{QUERY_RAISED}{error}{': ' if message else ''}{message}"
         refuse(caller, request.id, RefusalReason.MALFORMED, detail)
         return
-    caller.reply(Answer(request.id, replica.applied, body))
+    caller.reply(Answer(request.id, slot, body))
 
 
 class Leadership:

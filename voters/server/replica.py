@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -24,14 +25,16 @@ from trex_paxos.core.metadata.commands import (
     TXN_ROWS_MAX,
     Change,
     Lease,
+    encode_reply,
     level_of,
     why_inadmissible,
 )
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.members.memory import MarkMemory
-from trex_paxos.core.metadata.queries import version_of
+from trex_paxos.core.metadata.open_lists import OpenLists, list_at
+from trex_paxos.core.metadata.queries import answer, version_of
 from trex_paxos.core.metadata.service_machine import BaseServiceMachine
-from trex_paxos.core.metadata.state import StateError
+from trex_paxos.core.metadata.state import MetadataState, StateError
 from trex_paxos.core.replica import Leveled, MachineReplica
 from trex_paxos.core.sessions import Delivered, next_sequence
 from trex_paxos.core.snapshot import Snapshot
@@ -77,6 +80,15 @@ class _LeaseTimes(Mapping[int, int]):
         return len(self._leases)
 
 
+def _page_for(grant: Grant, query: bytes, state: MetadataState) -> bytes:
+    """The encoded page of ``state`` that ``query`` asks for, with only what ``grant`` may read."""
+    if grant.read_prefixes:
+        # In an earlier state, a ring of the same name may have had another prefix.
+        is_hidden = why_not_answer(grant, state, query)
+        return encode_reply(None) if is_hidden else answer_within(grant, state, query)
+    return answer(state, query)
+
+
 class Replica(MachineReplica[Machine]):
     """The applied state of a voter. ``chain`` is the hash chain before slot 1."""
 
@@ -99,6 +111,7 @@ class Replica(MachineReplica[Machine]):
         self._leases: object = None
         self.metadata: Final = machine if isinstance(machine, MetadataMachine) else None
         """The machine, unless it is a user's own."""
+        self.open_lists: Final = OpenLists()
         self.member_watch: Final = MemberWatch(self.metadata)
         self.marks = self._marks_in_state()
         self.marked_changed: Sequence[str] = ()
@@ -215,14 +228,18 @@ class Replica(MachineReplica[Machine]):
             return ""
         return why_not_answer(grant, self.machine.state, query)
 
-    def query_for(self, grant: Grant, query: bytes) -> bytes:
-        """The state machine's encoded answer to ``query``, limited to what a certificate with the
-        rights ``grant`` may read.
+    def query_for(self, grant: Grant, query: bytes) -> tuple[int, bytes]:
+        """The slot as of which the state machine answers ``query``, and the encoded answer. The
+        answer is limited to what a certificate with the rights ``grant`` may read.
         """
+        machine = self.metadata
+        if machine is not None and (at := list_at(query)) is not None:
+            read = partial(_page_for, grant, query)
+            return self.open_lists.page(at, self.applied, machine.state, read)
         if not grant.read_prefixes:
-            return self.query(query)
-        assert isinstance(self.machine, MetadataMachine), "refused when it arrived"
-        return answer_within(grant, self.machine.state, query, self.machine.kept_rings)
+            return self.applied, self.query(query)
+        assert machine is not None, "refused when it arrived"
+        return self.applied, answer_within(grant, machine.state, query, machine.kept_rings)
 
     def version_for(self, grant: Grant, request: Await) -> int:
         """The slot that last wrote the row (key, member, lease or lock request) that ``request``

@@ -59,6 +59,7 @@ class PeriodicWork:
         self.update_archive()
         self.transport.sweep()
         self.clients.sweep()
+        self.replica.open_lists.each_second()
         self.report.overload = self.clients.overload.latest
         self.archive.pair.confirm(self.report.age.confirmed)
         self.report.is_archive_down = self.archive.is_down

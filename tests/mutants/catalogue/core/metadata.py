@@ -6,6 +6,7 @@ CLAIMS = "trex_core/metadata/claims.py"
 COMMANDS = "trex_core/metadata/commands.py"
 ENCODING = "trex_core/metadata/encoding.py"
 MACHINE = "trex_core/metadata/machine.py"
+OPEN_LISTS = "trex_core/metadata/open_lists.py"
 PLANS = "trex_core/metadata/plans.py"
 QUERIES = "trex_core/metadata/queries.py"
 RING = "trex_core/metadata/rings/ring.py"
@@ -470,5 +471,29 @@ MUTANTS = (
         "self.ring, self.slot = ring, state.slot",
         "self.ring, self.slot, self._changed = ring, state.slot, {}",
         "core/metadata/test_steps.py::test_a_ring_in_steps_is_that_of_its_slot_whatever_changes_meanwhile",
+    ),
+    one(
+        "long-list-mixes-slots",
+        "every page of a list is read from the state of the first",
+        OPEN_LISTS,
+        "reply = read(kept.state)",
+        "reply = read(state)",
+        "core/metadata/test_open_lists.py::test_a_state_is_kept_until_its_last_list_has_ended",
+    ),
+    one(
+        "long-list-continues-without-its-state",
+        "a voter that lacks the state of the first page has the list start again",
+        OPEN_LISTS,
+        "if kept is None and wanted != slot:",
+        "if False:",
+        "core/metadata/test_open_lists.py::test_another_voter_continues_a_list_only_in_the_same_slot",
+    ),
+    one(
+        "long-list-shows-an-unreadable-ring",
+        "a page of an earlier state has no ring that was unreadable in that state",
+        "voters/server/replica.py",
+        "is_hidden = why_not_answer(grant, state, query)",
+        'is_hidden = ""',
+        "voters/client/test_paging.py::test_an_earlier_state_shows_no_ring_that_was_unreadable_then",
     ),
 )
