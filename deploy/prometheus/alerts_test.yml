@@ -67,11 +67,10 @@ tests:
         exp_alerts:
           - exp_labels:
               severity: critical
-              job: trex-voters
-              instance: v1
             exp_annotations:
-              summary: Writes fail, because the leader v1 commits none of its proposals
+              summary: Writes fail, because the leader commits none of its proposals
               description: Heartbeats pass, so a path may lose large packets, or disks may be stuck. `trex status` names the likely cause.
+              manual: docs/troubleshooting.md#a-disk-or-link-partly-fails
       - eval_time: 90s
         alertname: TrexVoterMissesProposals
       - eval_time: 2m
@@ -124,6 +123,7 @@ tests:
             exp_annotations:
               summary: Writes fail, because fewer than a majority of the voters are ready
               description: 0 voters are ready. Start all voters that can be started, then run `trex status`.
+              manual: docs/troubleshooting.md#writes-fail
       - eval_time: 3m
         alertname: TrexVoterDown
         exp_alerts:
@@ -133,14 +133,14 @@ tests:
               instance: v2
             exp_annotations:
               summary: Voter v2 does not answer
-              description: The cluster has lost a part of its reserve. Run `trex status`, which says what to do.
+              description: The cluster has lost a part of its reserve. Run `trex doctor`, which says what to do. If you removed the voter, remove it from the targets too.
           - exp_labels:
               severity: warning
               job: trex-voters
               instance: v3
             exp_annotations:
               summary: Voter v3 does not answer
-              description: The cluster has lost a part of its reserve. Run `trex status`, which says what to do.
+              description: The cluster has lost a part of its reserve. Run `trex doctor`, which says what to do. If you removed the voter, remove it from the targets too.
   - name: all voters end
     interval: 10s
     input_series:
@@ -157,6 +157,7 @@ tests:
             exp_annotations:
               summary: Writes fail, because fewer than a majority of the voters are ready
               description: 0 voters are ready. Start all voters that can be started, then run `trex status`.
+              manual: docs/troubleshooting.md#writes-fail
   - name: one voter of five ends
     interval: 10s
     input_series:
@@ -285,6 +286,7 @@ tests:
             exp_annotations:
               summary: Voter v1 has other results or another state than another voter
               description: First seen at slot 2048. Back up every voter before you restart or replace any, because a majority may be wrong. `trex status` says how.
+              manual: docs/troubleshooting.md#replicas-differ
       - eval_time: 20s
         alertname: TrexListenerDiffers
         exp_alerts:
@@ -292,6 +294,7 @@ tests:
             exp_annotations:
               summary: Listener web has other results or another state than the voters
               description: Save its data before you restart it, because it may hold the only right copy. `trex status` says how.
+              manual: docs/troubleshooting.md#replicas-differ
       - eval_time: 10s
         alertname: TrexAgentHasProblem
       - eval_time: 20s
@@ -357,6 +360,7 @@ tests:
             exp_annotations:
               summary: The DNS of agent a1 answers SERVFAIL
               description: It has not reached the voters since its start, or its listener cannot start. For the cause, run `trex agent status` on that machine.
+              manual: docs/troubleshooting.md#an-agent-has-a-problem
       - eval_time: 14m
         alertname: TrexAgentDnsFails
   - name: clients are relayed for a while
@@ -473,6 +477,7 @@ tests:
             exp_annotations:
               summary: 50% of the keys of ring s cannot be written
               description: They have too few current copies. `trex doctor` says what to do.
+              manual: docs/add-ons/store.md#what-may-fail
       - eval_time: 4m
         alertname: TrexRingUnreadable
       - eval_time: 5m
@@ -482,6 +487,7 @@ tests:
             exp_annotations:
               summary: 25% of the keys of ring s cannot be read
               description: They have no current copy. `trex doctor` names the nodes to start.
+              manual: docs/add-ons/changing-ring.md#when-data-has-no-source
       - eval_time: 11m
         alertname: TrexNodeDown
       - eval_time: 12m
@@ -539,6 +545,7 @@ tests:
             exp_annotations:
               summary: Partitions of group dead have had no owner for 4m 0s
               description: Nobody works on them. `trex doctor` says why, and how to remove a group that was stopped on purpose.
+              manual: docs/add-ons/partitions.md#operate
       - eval_time: 1m
         alertname: TrexPartitionOverdue
       - eval_time: 2m
@@ -592,6 +599,7 @@ tests:
             exp_annotations:
               summary: Partitions of group bad fail at every worker
               description: The cause is not in one worker. `trex partitions show` has the errors.
+              manual: docs/add-ons/partitions.md#when-a-worker-is-failing
       - eval_time: 6m
         alertname: TrexPartitionsStalled
         exp_alerts:
@@ -739,7 +747,7 @@ tests:
               instance: l1
             exp_annotations:
               summary: Listener l1 routes by a ring that may be 41s old
-              description: No voter that is in touch with a majority has confirmed the ring. The listener's `/readyz` says why.
+              description: No voter that is in touch with a majority has confirmed the ring. The listener's `/readyz` or its log says why.
   - name: troubles of members come and go, and a cut-off voter keeps an old one
     interval: 1m
     input_series:
@@ -779,6 +787,7 @@ tests:
             exp_annotations:
               summary: No member of the ring none_serves serves
               description: '`trex status` says why. Start or repair a member.'
+              manual: docs/troubleshooting.md#members-are-down
       - eval_time: 6m
         alertname: TrexNoMemberServes
       - eval_time: 2m
@@ -788,6 +797,7 @@ tests:
             exp_annotations:
               summary: The ring health_ignored sends requests to 4 silent or failing members
               description: 'They are two thirds of the ring or more. `trex status` says what to do.'
+              manual: docs/troubleshooting.md#members-are-down
       - eval_time: 6m
         alertname: TrexMemberHealthIgnored
       - eval_time: 2m
@@ -833,5 +843,314 @@ tests:
             exp_annotations:
               summary: Two thirds or more of the ring out_of_order are silent or failing
               description: 'The others get all requests. `trex members` shows the errors.'
+              manual: docs/troubleshooting.md#members-are-down
       - eval_time: 3m
         alertname: TrexMostMembersFail
+  - name: leaders resign in turn, because none can commit
+    interval: 2s
+    input_series:
+      - series: trex_commit_wait_seconds{job="trex-voters", instance="v1"}
+        values: 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 0x150
+      - series: trex_commit_wait_seconds{job="trex-voters", instance="v2"}
+        values: 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0 0 1 3 0x150
+      - series: trex_leader_changes_total{job="trex-voters", instance="v1"}
+        values: 0+0.5x79 40x150
+    alert_rule_test:
+      - eval_time: 40s
+        alertname: TrexNothingCommitted
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Writes fail, because the leader commits none of its proposals
+              description: Heartbeats pass, so a path may lose large packets, or disks may be stuck. `trex status` names the likely cause.
+              manual: docs/troubleshooting.md#a-disk-or-link-partly-fails
+      - eval_time: 100s
+        alertname: TrexNothingCommitted
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Writes fail, because the leader commits none of its proposals
+              description: Heartbeats pass, so a path may lose large packets, or disks may be stuck. `trex status` names the likely cause.
+              manual: docs/troubleshooting.md#a-disk-or-link-partly-fails
+      - {eval_time: 7m, alertname: TrexNothingCommitted}
+  - name: leaders resign in turn, and most scrapes of one a minute miss the wait
+    interval: 1m
+    input_series:
+      - series: trex_commit_wait_seconds{job="trex-voters", instance="v1"}
+        values: 0 0 3 1 0 1 3 0 0
+      - series: trex_leader_changes_total{job="trex-voters", instance="v1"}
+        values: 0 0 12+6x6
+    alert_rule_test:
+      - eval_time: 150s
+        alertname: TrexNothingCommitted
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Writes fail, because the leader commits none of its proposals
+              description: Heartbeats pass, so a path may lose large packets, or disks may be stuck. `trex status` names the likely cause.
+              manual: docs/troubleshooting.md#a-disk-or-link-partly-fails
+      - eval_time: 4m
+        alertname: TrexNothingCommitted
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Writes fail, because the leader commits none of its proposals
+              description: Heartbeats pass, so a path may lose large packets, or disks may be stuck. `trex status` names the likely cause.
+              manual: docs/troubleshooting.md#a-disk-or-link-partly-fails
+      - eval_time: 330s
+        alertname: TrexNothingCommitted
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Writes fail, because the leader commits none of its proposals
+              description: Heartbeats pass, so a path may lose large packets, or disks may be stuck. `trex status` names the likely cause.
+              manual: docs/troubleshooting.md#a-disk-or-link-partly-fails
+      - eval_time: 8m
+        alertname: TrexNothingCommitted
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Writes fail, because the leader commits none of its proposals
+              description: Heartbeats pass, so a path may lose large packets, or disks may be stuck. `trex status` names the likely cause.
+              manual: docs/troubleshooting.md#a-disk-or-link-partly-fails
+  - name: one slow commit in a rolling restart is no outage
+    interval: 5s
+    input_series:
+      - series: trex_commit_wait_seconds{job="trex-voters", instance="v1"}
+        values: 0x5 3 0x40
+      - series: trex_leader_changes_total{job="trex-voters", instance="v1"}
+        values: 0x3 1x3 2x3 3x40
+    alert_rule_test:
+      - {eval_time: 30s, alertname: TrexNothingCommitted}
+      - {eval_time: 40s, alertname: TrexNothingCommitted}
+      - {eval_time: 1m, alertname: TrexNothingCommitted}
+      - {eval_time: 3m, alertname: TrexNothingCommitted}
+  - name: slow scrapes show two voters of a rolling restart as down together
+    interval: 1m
+    input_series:
+      - series: up{job="trex-voters", instance="v1"}
+        values: 1 0 1 1
+      - series: trex_ready{job="trex-voters", instance="v1"}
+        values: 1 stale 1 1
+      - series: up{job="trex-voters", instance="v2"}
+        values: 1 0 1 1
+      - series: trex_ready{job="trex-voters", instance="v2"}
+        values: 1 stale 1 1
+      - series: up{job="trex-voters", instance="v3"}
+        values: 1x3
+      - series: trex_ready{job="trex-voters", instance="v3"}
+        values: 1x3
+      - series: trex_quorum_age_seconds{job="trex-voters", instance="v3"}
+        values: 0.1x3
+    alert_rule_test:
+      - {eval_time: 90s, alertname: TrexNoMajority}
+      - {eval_time: 3m, alertname: TrexNoMajority}
+      - {eval_time: 90s, alertname: TrexNothingCommitted}
+      - {eval_time: 3m, alertname: TrexNothingCommitted}
+      - {eval_time: 90s, alertname: TrexVoterNotReady}
+      - {eval_time: 3m, alertname: TrexVoterNotReady}
+  - name: a voter restarts after another was removed, which is still a target
+    interval: 10s
+    input_series:
+      - series: up{job="trex-voters", instance="v1"}
+        values: 1x30
+      - series: trex_ready{job="trex-voters", instance="v1"}
+        values: 1x30
+      - series: trex_quorum_age_seconds{job="trex-voters", instance="v1"}
+        values: 0.1x30
+      - series: up{job="trex-voters", instance="v2"}
+        values: 1x30
+      - series: trex_ready{job="trex-voters", instance="v2"}
+        values: 1x30
+      - series: trex_quorum_age_seconds{job="trex-voters", instance="v2"}
+        values: 0.1x30
+      - series: up{job="trex-voters", instance="v3"}
+        values: 1x5 0x3 1x20
+      - series: trex_ready{job="trex-voters", instance="v3"}
+        values: 1x5 stale _x3 1x20
+      - series: up{job="trex-voters", instance="v4"}
+        values: 1x30
+      - series: trex_ready{job="trex-voters", instance="v4"}
+        values: 0x30
+      - series: trex_quorum_age_seconds{job="trex-voters", instance="v4"}
+        values: 5+10x30
+    alert_rule_test:
+      - {eval_time: 90s, alertname: TrexNoMajority}
+      - {eval_time: 4m, alertname: TrexNoMajority}
+      - {eval_time: 90s, alertname: TrexNothingCommitted}
+      - {eval_time: 4m, alertname: TrexNothingCommitted}
+      - {eval_time: 90s, alertname: TrexListenerNotReady}
+      - {eval_time: 4m, alertname: TrexListenerNotReady}
+  - name: a voter is ready, but the disks of the others are full
+    interval: 10s
+    input_series:
+      - series: up{job="trex-voters", instance="v1"}
+        values: 1x9
+      - series: trex_ready{job="trex-voters", instance="v1"}
+        values: 1x9
+      - series: trex_quorum_age_seconds{job="trex-voters", instance="v1"}
+        values: 0.1x9
+      - series: up{job="trex-voters", instance="v2"}
+        values: 1x9
+      - series: trex_ready{job="trex-voters", instance="v2"}
+        values: 0x9
+      - series: up{job="trex-voters", instance="v3"}
+        values: 1x9
+      - series: trex_ready{job="trex-voters", instance="v3"}
+        values: 0x9
+      - series: trex_disk_free_bytes{job="trex-voters", instance="v2"}
+        values: 1x9
+      - series: trex_disk_free_min_bytes{job="trex-voters", instance="v2"}
+        values: 5x9
+      - series: trex_disk_free_bytes{job="trex-voters", instance="v3"}
+        values: 1x9
+      - series: trex_disk_free_min_bytes{job="trex-voters", instance="v3"}
+        values: 5x9
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: TrexNoMajority
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Writes fail, because fewer than a majority of the voters are ready
+              description: 1 voters are ready. Start all voters that can be started, then run `trex status`.
+              manual: docs/troubleshooting.md#writes-fail
+  - name: a healthy cluster does not hide one whose voters are all down
+    interval: 10s
+    input_series:
+      - series: up{job="trex-voters", instance="v1", cluster="staging"}
+        values: 1x9
+      - series: trex_ready{job="trex-voters", instance="v1", cluster="staging"}
+        values: 1x9
+      - series: trex_quorum_age_seconds{job="trex-voters", instance="v1", cluster="staging"}
+        values: 0.1x9
+      - series: up{job="trex-voters", instance="v2", cluster="staging"}
+        values: 1x9
+      - series: trex_ready{job="trex-voters", instance="v2", cluster="staging"}
+        values: 1x9
+      - series: trex_quorum_age_seconds{job="trex-voters", instance="v2", cluster="staging"}
+        values: 0.1x9
+      - series: up{job="trex-voters", instance="v3", cluster="staging"}
+        values: 1x9
+      - series: trex_ready{job="trex-voters", instance="v3", cluster="staging"}
+        values: 1x9
+      - series: trex_quorum_age_seconds{job="trex-voters", instance="v3", cluster="staging"}
+        values: 0.1x9
+      - series: up{job="trex-voters", instance="v1", cluster="production"}
+        values: 0x9
+      - series: trex_commit_wait_seconds{job="trex-voters", instance="v1", cluster="other"}
+        values: 3+10x9
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: TrexNoMajority
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: production}
+            exp_annotations:
+              summary: Writes fail, because fewer than a majority of the voters are ready
+              description: 0 voters are ready. Start all voters that can be started, then run `trex status`.
+              manual: docs/troubleshooting.md#writes-fail
+      - eval_time: 1m
+        alertname: TrexNothingCommitted
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: other}
+            exp_annotations:
+              summary: Writes fail, because the leader commits none of its proposals
+              description: Heartbeats pass, so a path may lose large packets, or disks may be stuck. `trex status` names the likely cause.
+              manual: docs/troubleshooting.md#a-disk-or-link-partly-fails
+  - name: all targets of one cluster have gone, and another has just got its label
+    interval: 1m
+    input_series:
+      - series: up{job="trex-voters", instance="v1"}
+        values: 1 1 stale
+      - series: trex_ready{job="trex-voters", instance="v1"}
+        values: 1 1 stale
+      - series: up{job="trex-voters", instance="v1", cluster="staging"}
+        values: _ _ 1x9
+      - series: trex_ready{job="trex-voters", instance="v1", cluster="staging"}
+        values: _ _ 1x9
+      - series: up{job="trex-voters", instance="v2", cluster="production"}
+        values: 1x3 stale
+      - series: trex_ready{job="trex-voters", instance="v2", cluster="production"}
+        values: 1x3 stale
+    alert_rule_test:
+      - {eval_time: 3m, alertname: TrexNoMajority}
+      - eval_time: 10m
+        alertname: TrexNoMajority
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: production}
+            exp_annotations:
+              summary: Writes fail, because fewer than a majority of the voters are ready
+              description: 0 voters are ready. Start all voters that can be started, then run `trex status`.
+              manual: docs/troubleshooting.md#writes-fail
+  - name: all targets of the only cluster have gone
+    interval: 1m
+    input_series:
+      - series: up{job="trex-voters", instance="v1"}
+        values: 1 1 stale
+      - series: trex_ready{job="trex-voters", instance="v1"}
+        values: 1 1 stale
+    alert_rule_test:
+      - {eval_time: 1m, alertname: TrexNoMajority}
+      - eval_time: 3m
+        alertname: TrexNoMajority
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Writes fail, because fewer than a majority of the voters are ready
+              description: 0 voters are ready. Start all voters that can be started, then run `trex status`.
+              manual: docs/troubleshooting.md#writes-fail
+  - name: one revoked certificate is still in use, and another was disconnected once
+    interval: 1m
+    input_series:
+      - series: trex_reject_total{job="trex-voters", instance="v1", cluster="a", reason="revoked"}
+        values: _ 1+3x10
+      - series: trex_reject_total{job="trex-voters", instance="v1", cluster="b", reason="revoked"}
+        values: 1 1 4x10
+    alert_rule_test:
+      - {eval_time: 3m, alertname: TrexRevokedCertificateInUse}
+      - {eval_time: 6m, alertname: TrexRevokedCertificateInUse}
+      - eval_time: 8m
+        alertname: TrexRevokedCertificateInUse
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a}
+            exp_annotations:
+              summary: A program keeps connecting with a revoked certificate
+              description: Its requests fail. If the program is yours, give it a new certificate from `trex cert issue`, or stop it.
+  - name: an application's listener is stale and its requests fail, and another has one failure
+    interval: 1m
+    input_series:
+      - series: trex_ready{job="shop", instance="web1"}
+        values: 1 0x5
+      - series: trex_listener_age_seconds{job="shop", instance="web1"}
+        values: 1 60x5
+      - series: trex_client_recent_failures{job="shop", instance="web1"}
+        values: 0 4x5
+      - series: trex_client_recent_failures{job="shop", instance="web2"}
+        values: 0 1 1 0x3
+      - series: trex_ready{job="pods", instance="v1"}
+        values: 0x6
+      - series: trex_is_leader{job="pods", instance="v1"}
+        values: 0x6
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: TrexListenerNotReady
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, instance: web1}
+            exp_annotations:
+              summary: Listener web1 is not ready
+              description: Its `/readyz` says why. For an embedded listener, read the application's log.
+      - eval_time: 3m
+        alertname: TrexListenerRingOld
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, instance: web1}
+            exp_annotations:
+              summary: Listener web1 routes by a ring that may be 1m 0s old
+              description: No voter that is in touch with a majority has confirmed the ring. The listener's `/readyz` or its log says why.
+      - eval_time: 3m
+        alertname: TrexClientRequestsFail
+        exp_alerts:
+          - exp_labels: {severity: critical, job: shop, instance: web1}
+            exp_annotations:
+              summary: Requests of web1 to the voters keep failing
+              description: Read the errors in the application. Possible causes are a blocked client_port, a revoked or expired certificate, and an outage of the voters.
+              manual: docs/monitoring.md#monitor-your-application
