@@ -14,7 +14,6 @@ from tests import tiers
 from tests.features import FEATURES, QUICK_OF_FEATURES
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.tree import is_of
-from tests.releases import LAST
 
 ROOT = Path(__file__).parent.parent
 LIST_TIERS = """
@@ -76,7 +75,7 @@ def test_the_gate_has_paxos_the_journal_and_one_upgrade_from_the_last_release(ti
     )
     assert [name for name in tier_of if name.startswith(whole) and tier_of[name] == "full"] == []
     (upgrade,) = (name for name in gate if "test_rolling_upgrade.py" in name)
-    assert upgrade.endswith(f"[{LAST}]")
+    assert "upgraded_and_taken_back" in upgrade
 
 
 def test_each_recorded_time_belongs_to_a_test(tier_of):

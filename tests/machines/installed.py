@@ -18,7 +18,7 @@ from tests.machines.debian import OWN, Machines, open_machines, wheelhouse, why_
 from tests.readme import README, blocks
 from tests.waiting import until
 
-*INSTALL, UPGRADE, _ = blocks("sh", README.parent / "docs" / "install.md")
+*INSTALL, UPGRADE = blocks("sh", README.parent / "docs" / "install.md")
 VOTERS_ONLY = INSTALL[:3]
 SETTINGS = ". ~/trex/settings.sh"
 ENTER = "\n"

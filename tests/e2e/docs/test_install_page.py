@@ -12,7 +12,7 @@ from tests.readme import README, blocks
 from tests.waiting import until
 from trex_paxos.version import VERSION
 
-*INSTALL, UPGRADE, RAISE = blocks("sh", README.parent / "docs" / "install.md")
+*INSTALL, UPGRADE = blocks("sh", README.parent / "docs" / "install.md")
 NEXT = f"{VERSION}.post1"
 SETTINGS = ". ~/trex/settings.sh"
 
@@ -126,7 +126,6 @@ def check_the_upgrade_renews_certificates_and_restarts_the_leader_last(machines)
     print(shown := machines.output(OWN, UPGRADE))
     assert shown.count(NEXT) >= 6
     assert not before & certificates()
-    machines.output(OWN, f"{SETTINGS}; {RAISE}")
 
     def started_at(number):
         file = f"/run/units/trex-voter@{number}.service"
