@@ -129,9 +129,9 @@ class BlockingClient(Threaded[Client]):
         block for the same name waits for the outer block, even in the same thread.
 
         If the lock is lost, your thread is not interrupted, and :class:`Fenced` is raised only when
-        the block exits. So call ``ensure()`` before each step, or poll ``lost.is_set()``. Do not
-        call ``lost.wait()``: it is a coroutine function, so in a thread it returns without waiting.
-        For example:
+        the block exits. So call ``ensure()`` before each step. Another thread can call
+        ``lost.wait()``, which blocks until the lock is lost or the block ends, and returns true if
+        it was lost. For example:
 
             with client.lock("nightly-report", deadline_s=30) as lock:
                 for page in range(3):
@@ -266,8 +266,7 @@ class BlockingClient(Threaded[Client]):
         """Create a lease, keep renewing it during the ``with`` block, and then revoke it.
 
         This works like :meth:`Client.lease`. To notice a loss, check the lease's ``held``, call its
-        ``ensure()``, or poll ``lost.is_set()``. Do not call ``lost.wait()``, which returns without
-        waiting in a thread. For example:
+        ``ensure()``, or wait for its ``lost`` event as :meth:`lock` describes. For example:
 
             with client.lease(ttl_ms=10_000) as lease:
                 client.put("workers/b", "busy", lease=lease.id)

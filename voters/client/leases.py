@@ -30,6 +30,7 @@ from trex_paxos.runtime.aio.own_task import error_of_block
 from trex_paxos.runtime.interpreter_lock import short_turns
 from trex_paxos.runtime.kept_leases import keeping
 from trex_paxos.runtime.logs import log_event
+from trex_paxos.voters.client.lost_event import SLEPT_S, LostEvent
 from trex_paxos.voters.driver.connection_state import clock_s
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.driver.fleet import Fleet
@@ -46,9 +47,6 @@ chrony may slew a clock by a twelfth, and may slow the holder's clock while spee
 leader's."""
 EXPIRY_S: Final = 2.0
 """Seconds that the leader may need, beyond the lease's time to live, to end a lease."""
-SLEPT_S: Final = 1.0
-"""Longest wait between checks for expiry, in seconds. The event loop's clock stops while the
-machine sleeps, so a longer timer would notice an expiry late."""
 DELAYED_S: Final = 0.02
 """A renewal that begins later than this has had to wait for other threads."""
 
@@ -63,7 +61,7 @@ class HeldLease:
       which the lease was granted, and also serves as a fencing token.
     - ``lost``: an event that is set as soon as the client can no longer be sure that it holds the
       lease, or if the program closes the client during the block. Leaving the block does not set
-      it.
+      it. Wait for it as for the ``lost`` of a :class:`HeldClaim`.
     """
 
     # Invariants:
@@ -91,12 +89,12 @@ class HeldLease:
         silent, the lease is not :attr:`held`, and the callback runs when a renewal shows that the
         lease still exists. This suits only a holder that checks :attr:`held` before each action
         that relies on the lease."""
-        self._lost: Final = anyio.Event()
+        self._lost: Final = LostEvent(lambda: self.lost_at_s)
         self._process = os.getpid()
         self._thread = threading.get_ident()
 
     @property
-    def lost(self) -> anyio.Event:
+    def lost(self) -> LostEvent:
         """The event that is set when the lease is lost. Reading this property checks the clock,
         because no timer runs while a call blocks the event loop."""
         # Setting the event wakes tasks, which is safe only in the thread of their event loop.
@@ -165,8 +163,6 @@ class LeaseKeeper:
         """The wait for the newest renewal."""
         self.is_closed = False
         """True once :meth:`run` has been cancelled, so that no lease is renewed any more."""
-        self.has_warned_of_release = False
-        """True once a lock of this client has logged that ``release()`` does not free it."""
 
     def check_ttl(self, ttl_ms: int) -> None:
         """Raises ``ValueError`` if the time to live is no longer than the margin for
@@ -231,6 +227,7 @@ class LeaseKeeper:
             if is_cut_by_close(error_of_block() or sys.exception()):
                 held.lost.set()
             held.is_kept = False
+            held.lost.end_block()
             self._held.discard(held)
 
     @contextmanager

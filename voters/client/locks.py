@@ -13,7 +13,6 @@ see :class:`TokenGuard`.
 
 from __future__ import annotations
 
-import logging
 import os
 import socket
 import threading
@@ -35,9 +34,9 @@ from trex_paxos.core.request_errors import (
     permanent,
 )
 from trex_paxos.runtime.aio.own_task import in_own_task
-from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.base import BaseClient
-from trex_paxos.voters.client.leases import LOG, HeldLease, LeaseKeeper
+from trex_paxos.voters.client.leases import HeldLease, LeaseKeeper
+from trex_paxos.voters.client.lost_event import LostEvent
 from trex_paxos.voters.driver.connection_state import clock_s
 from trex_paxos.voters.driver.driver import grant_held_by
 
@@ -57,9 +56,14 @@ class HeldClaim:
     - ``token``: the fencing token, which is larger than that of every earlier holder. It is the
       slot in which the lock was granted.
     - ``lost``: an event that is set as soon as the client can no longer be sure that it holds the
-      lock, or if the program closes the client during the block.
+      lock, or if the program closes the client during the block. Poll it with ``lost.is_set()``, or
+      use ``await lost.wait()`` on the client's event loop. In any other thread,
+      ``lost.wait(timeout=None)`` blocks until the lock is lost, its block ends or the timeout
+      passes, and returns true only if the lock was lost.
     - ``lease``: the id of the lease behind the lock. Do not attach keys or members to it, because
       they would be deleted with it.
+
+    To free the lock, leave its block.
 
     To write to TRex only while you hold the lock, make the lease a condition of a transaction, and
     check the result's ``held``. For example:
@@ -72,18 +76,15 @@ class HeldClaim:
                 print("the lock was lost, so nothing was written")
     """
 
-    def __init__(
-        self, name: str, token: int, lease: HeldLease, *, _keeper: LeaseKeeper | None = None
-    ) -> None:
+    def __init__(self, name: str, token: int, lease: HeldLease) -> None:
         self.name: Final = name
         self.token: Final = token
         self.lease: Final = lease.id
         self._lease = lease
-        self._keeper = _keeper
         self._released = False
 
     @property
-    def lost(self) -> anyio.Event:
+    def lost(self) -> LostEvent:
         """The event that is set when the lock or election is lost."""
         return self._lease.lost
 
@@ -91,20 +92,6 @@ class HeldClaim:
     def held(self) -> bool:
         """True if this client is certain that it holds the lock or leads the election right now."""
         return self._lease.held and not self._released
-
-    def release(self) -> None:
-        """Make :attr:`held` false. This does not free the lock, and logs a warning to say so, once
-        per client. To free the lock, leave its block."""
-        keeper = self._keeper
-        if keeper and not (self._released or keeper.has_warned_of_release):
-            keeper.has_warned_of_release = True
-            why = (
-                "release() does not free a lock, so other clients keep waiting. To free the lock, "
-                "leave its `with` block, or close the ExitStack that entered it"
-            )
-            fields: dict[str, object] = {"name": self.name, "why": why}
-            log_event(LOG, logging.WARNING, "client.lock.not_freed", fields)
-        self._released = True
 
     def ensure(self) -> int:
         """Return the fencing token, or raise :class:`Fenced` if :attr:`held` is false.
@@ -140,12 +127,17 @@ class TokenGuard:
     guard.
     """
 
-    def __init__(self, highest: int = 0) -> None:
-        self.highest = highest
+    def __init__(self, highest: int | str | bytes = 0) -> None:
+        self.highest = int(highest)
         self._lock = threading.Lock()
 
-    def check(self, token: int) -> None:
-        """Accept and remember ``token``, or raise :class:`Fenced` if a higher one has been seen."""
+    def check(self, token: int | str | bytes) -> None:
+        """Accept and remember ``token``, or raise :class:`Fenced` if a higher one has been seen.
+
+        Text, as from a header or a variable, is compared as a number. Raises ``ValueError`` if it
+        is not an integer.
+        """
+        token = int(token)
         with self._lock:
             if token < self.highest:
                 raise Fenced(
@@ -221,7 +213,7 @@ async def hold(
                 if token and kept.held:
                     async with anyio.create_task_group() as group:
                         group.start_soon(_watch, client, keeper, name, claim, token, kept)
-                        held = HeldClaim(name, token, kept, _keeper=keeper)
+                        held = HeldClaim(name, token, kept)
                         try:
                             yield held
                         finally:

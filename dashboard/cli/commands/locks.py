@@ -14,11 +14,10 @@ from trex_paxos.dashboard.cli.hangup import outlast_hangup
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
-    import anyio
-
     from trex_paxos.dashboard.cli.wrapper.keeper import Hold
     from trex_paxos.voters.client import Client
     from trex_paxos.voters.client.locks import HeldClaim
+    from trex_paxos.voters.client.lost_event import LostEvent
 
 app = typer.Typer()
 
@@ -215,7 +214,7 @@ async def lease_grant(
         end(REFUSED, str(error))
 
 
-async def _until_signal(lost: anyio.Event) -> None:
+async def _until_signal(lost: LostEvent) -> None:
     """Wait for Ctrl-C, SIGTERM or the loss of a lease."""
     import anyio
 

@@ -345,6 +345,17 @@ def test_a_guard_remembers_the_newest_holder():
     assert guard.highest == 7
 
 
+@pytest.mark.parametrize("as_given", [str, lambda token: b"%d" % token])
+def test_tokens_that_arrive_as_text_are_compared_as_numbers(as_given):
+    guard = TokenGuard(as_given(100))
+    with pytest.raises(Fenced, match="token 99 is out of date"):
+        guard.check(as_given(99))
+    guard.check(as_given(1000))
+    with pytest.raises(ValueError, match="invalid literal"):
+        guard.check("")
+    assert guard.highest == 1000
+
+
 async def test_an_empty_prefix_leaves_the_clusters_keys_and_their_own_prefix_does_not(here):
     async with client_of(here) as client:
         await client.txn(then=[do.put("ring/replication_factor", "2"), do.put("trex/note", "")])

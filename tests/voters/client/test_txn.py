@@ -48,6 +48,7 @@ async def test_whoever_comes_first_leads_and_the_others_learn_who_it_is():
         lost = await stand("node-2")
         entry = ConfigEntry("leader", "node-1", slot)
         member = Member("node-1", None, "a", 1, "up", {}, None, slot, slot, slot)
+        assert won and not lost
         assert not lost.held and lost.results[:2] == (entry, member)
         assert lost.results[2].members == (member,) and lost.results[3].entries == (entry,)
 

@@ -10,6 +10,7 @@ import threading
 import time
 import uuid
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from enum import Enum
 
@@ -23,6 +24,7 @@ from trex_paxos.testing import open_cluster, open_cluster_blocking
 from trex_paxos.voters import (
     Behind,
     Fenced,
+    HeldLease,
     NotGranted,
     TooLarge,
     TrexError,
@@ -258,17 +260,33 @@ def test_a_block_that_is_entered_after_its_interrupt_is_exited():
         thread.close()
 
 
-def test_release_frees_nothing_and_warns_once_per_client(client, name, caplog):
-    with client.lock(name):
-        pass
-    assert not logged(caplog, "client.lock.not_freed")
-    for _ in range(2):
-        with client.lock(name) as lock:
-            lock.release()
-            assert not lock.held
-            assert [each.token for each in client.locks(name)] == [lock.token]
-    (warning,) = logged(caplog, "client.lock.not_freed")
-    assert "leave its `with` block" in warning.trex_fields["why"]
+def test_a_lock_has_no_release_that_would_free_nothing(client, name):
+    with client.lock(name) as lock:
+        assert not hasattr(lock, "release")
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+@pytest.mark.parametrize("kind", ["lock", "lease"])
+def test_a_thread_waits_until_the_loss_or_the_end_of_the_block(client, name, kind, is_lost):
+    block = client.lock(name) if kind == "lock" else client.lease(60_000)
+    with ThreadPoolExecutor(1) as pool:
+        with suppress(Fenced), block as held:
+            waiting = pool.submit(held.lost.wait, 2 * SOON_S)
+            assert held.lost.wait(0.05) is False and not waiting.done()
+            if is_lost:
+                client.revoke(held.lease if kind == "lock" else held.id)
+                assert waiting.result(SOON_S) is True
+                client.run(held.lost.wait)  # on the client's loop, it is still a coroutine
+        assert waiting.result(SOON_S) is held.lost.wait() is held.lost.is_set() is is_lost
+
+
+@pytest.mark.anyio
+async def test_a_thread_learns_of_an_expiry_while_the_loop_is_blocked():
+    lease = HeldLease(1, 1000, clock_s() + 0.05)
+    with pytest.raises(TypeError, match="only in a thread"):
+        lease.lost.wait(1)
+    with ThreadPoolExecutor(1) as pool:
+        assert pool.submit(lease.lost.wait, SOON_S).result() is True
 
 
 def test_a_blocking_client_runs_an_async_callback_before_the_member_rejoins(client, name):

@@ -122,6 +122,14 @@ MUTANTS = (
         "voters/client/test_held.py::test_a_lease_is_not_held_when_its_revocation_is_sent",
     ),
     one(
+        "token-compared-as-text",
+        "a fencing token that arrives as text is compared as a number",
+        "voters/client/locks.py",
+        "            if token < self.highest:\n",
+        "            if str(token) < str(self.highest):\n",
+        "voters/client/test_locks.py::test_tokens_that_arrive_as_text_are_compared_as_numbers",
+    ),
+    one(
         "stale-token-passes",
         "a resource refuses a holder after a newer one",
         LOCKS,
