@@ -10,6 +10,7 @@ import fcntl
 import itertools
 import logging
 import os
+import shutil
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -42,7 +43,7 @@ from trex_paxos.listeners.store.schema import (
     ring_json,
 )
 from trex_paxos.runtime.aio.forks import keep_from_children
-from trex_paxos.runtime.durable import move_whole
+from trex_paxos.runtime.durable import DRAFT_SUFFIX, move_whole
 from trex_paxos.runtime.files import how_to_own
 from trex_paxos.runtime.logs import log_event
 
@@ -362,10 +363,13 @@ class StoreFile:
         return True
 
     def transact(self, statements: Iterable[Statement]) -> None:
-        """Run ``statements`` in one transaction. Raises DuckDB's errors, and
+        """Run ``statements`` in one transaction. Raises DuckDB's errors, ``OSError``, and
         :class:`StoreDiskError` if the transaction meets damage that the next :meth:`open` will
         remove."""
         try:
+            # DuckDB deletes its log at a checkpoint, and would let all users read the next one.
+            with suppress(FileExistsError):
+                self._wal.touch(0o600, exist_ok=False)
             unsaved_bytes = _size_of(self._wal)
             self._raise_limit(unsaved_bytes)
             self._writer.begin()
@@ -683,15 +687,17 @@ def _attached(
 
 
 def _make(path: Path, cluster_id: bytes, name: str) -> None:
-    """Create a store under a temporary name and rename it, so that a crash leaves no partial
-    file."""
-    beside = path.with_name(path.name + ".new")
+    """Create a store in a temporary directory and move it, so that a crash leaves no partial file.
+    DuckDB creates files that all users can read, so that directory is private."""
+    folder = path.with_name(path.name + DRAFT_SUFFIX)
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(mode=0o700)
+    draft = folder / path.name
     # A leftover WAL belongs to a store that was moved away. That WAL must not be replayed into the
     # new store.
-    for leftover in (beside, _wal_of(beside), _wal_of(path)):
-        leftover.unlink(missing_ok=True)
+    _wal_of(path).unlink(missing_ok=True)
     with duckdb.connect(
-        str(beside),
+        str(draft),
         config={"storage_compatibility_version": STORAGE_VERSION, **_thread_settings(1)},
     ) as connection:
         connection.begin()
@@ -707,7 +713,9 @@ def _make(path: Path, cluster_id: bytes, name: str) -> None:
             connection.execute(RING.insert, (line.decode(),))
         connection.commit()
         connection.execute("CHECKPOINT")
-    move_whole(beside, path)
+    draft.chmod(0o600)
+    move_whole(draft, path)
+    shutil.rmtree(folder)
 
 
 def finish_copy(path: Path, original: Path) -> int:

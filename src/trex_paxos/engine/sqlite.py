@@ -31,6 +31,7 @@ _INSERT: Final = "INSERT INTO trex_records (data) VALUES (?)"
 
 class SqliteStorage:
     """An :class:`EngineStorage` in the SQLite file ``path``, which is created if it is missing.
+    Only its owner can read a new file.
 
     The file is locked until :meth:`close`, or the end of a ``with`` block. Raises
     :class:`EngineStorageError` if the file is in use or cannot be opened. After a crash, the
@@ -50,6 +51,8 @@ class SqliteStorage:
                 # SQLite's own lock ends when any other code of this process closes the database.
                 self._lock = LockFile(self._path)
                 stack.callback(self._lock.close)
+                with suppress(FileExistsError):  # SQLite gives its other files the same mode
+                    self._path.touch(0o600, exist_ok=False)
                 self._db = sqlite3.connect(self._path, timeout=0, check_same_thread=False)
                 stack.callback(self._db.close)
                 self._db.executescript(_SET_UP)
