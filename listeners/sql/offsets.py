@@ -1,4 +1,4 @@
-"""Detects time literals whose UTC offset DuckDB would silently ignore.
+"""Detects time literals whose zone DuckDB would silently ignore, or would have to guess.
 
 In ``time <= '2027-01-03 14:03:00+01'``, for example, DuckDB casts the string to TIMESTAMP, which
 drops the offset. The query would then return results for the wrong hour, without any warning. Only
@@ -13,19 +13,13 @@ from typing import Any, Final
 
 from trex_paxos.listeners.sql.allowed import nodes_of
 
-MISREAD_ZONES: Final = {
-    "AST": "America/Anchorage",
-    "BST": "Asia/Dhaka",
-    "NST": "Pacific/Auckland",
-    "SST": "Pacific/Guadalcanal",
-}
-"""Abbreviations that DuckDB reads as these zones, although people usually mean others."""
-AMBIGUOUS_ZONES: Final = {
-    "CST": "America/Chicago",
-    "IST": "Asia/Kolkata",
-    "PST": "America/Los_Angeles",
-}
-"""Abbreviations that DuckDB reads as these zones, which is right for only some users."""
+AMBIGUOUS_ZONES: Final = (
+    *("ACT", "ART", "AST", "BET", "BST", "CST", "ECT"),
+    *("IST", "MIT", "MST", "NST", "PST", "SST"),
+)
+"""Abbreviations with several meanings, of which DuckDB silently picks one. For example, it reads
+CST as Chicago's time and not China's, and BST as Bangladesh's and not Britain's."""
+AMBIGUOUS_ADVICE: Final = "Give an offset such as +01, or a name such as Europe/London"
 
 _ZONED: Final = re.compile(r"\s*\d{4}[-/]\d\d?[-/]\d\d?[\sT]+\d\d?:[\d:.]+\s*([A-Za-z+-]\S*)\s*")
 _UTC: Final = re.compile(r"(?i)(Etc/)?(Z|Zulu|UTC|UCT|Universal|GMT|Greenwich)?[+-]?[0:]*")
@@ -39,6 +33,16 @@ def zoned_texts(nodes: object, values: Mapping[str, object]) -> list[str]:
     items = (item for each in found for item in (each if isinstance(each, list) else [each]))
     matches = (_ZONED.fullmatch(item) for item in items if isinstance(item, str))
     return [zoned.string for zoned in matches if zoned and not _UTC.fullmatch(zoned[1])]
+
+
+def ambiguous_zone(tree: object, values: Mapping[str, object]) -> str | None:
+    """The first of AMBIGUOUS_ZONES that a parsed query or a plan uses as a time zone: in a text
+    that it casts to TIMESTAMPTZ, or after AT TIME ZONE. ``values`` are the parameters by name."""
+    times = map(_ZONED.fullmatch, zoned_texts(cast_to_zoned(tree), values))
+    calls = (node for node in nodes_of(tree) if node.get("function_name") == "timezone")
+    arguments = (_value_of(node, values) for node in nodes_of([*calls]))
+    zones = (str(each).upper() for each in (*(time[1] for time in times if time), *arguments))
+    return next((zone for zone in zones if zone in AMBIGUOUS_ZONES), None)
 
 
 def cast_to_timestamp(tree: object, version: str) -> list[dict[str, Any]]:

@@ -44,7 +44,7 @@ import re
 import resource
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, suppress
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
@@ -69,7 +69,14 @@ from trex_paxos.listeners.sql.allowed import (
 )
 from trex_paxos.listeners.sql.memory import _mapped_bytes
 from trex_paxos.listeners.sql.names import FUNCTIONS, SCHEMAS, SLEEPS, TABLE_FUNCTIONS, TABLES
-from trex_paxos.listeners.sql.offsets import cast_to_timestamp, cast_to_zoned, compared, zoned_texts
+from trex_paxos.listeners.sql.offsets import (
+    AMBIGUOUS_ADVICE,
+    ambiguous_zone,
+    cast_to_timestamp,
+    cast_to_zoned,
+    compared,
+    zoned_texts,
+)
 from trex_paxos.listeners.sql.params import (
     Params,
     by_name,
@@ -237,6 +244,7 @@ def run_select(
     params: Params | None = None,
     rows_max: int = ROWS_MAX,
     bytes_max: int = RESULT_BYTES_MAX,
+    known_until_ms: int | None = None,
 ) -> QueryResult:
     """Run one SELECT on ``connection``, a cursor of the store that is used only for this query.
     Blocks.
@@ -244,7 +252,8 @@ def run_select(
     The transaction is read-only, sees the state at exactly one stored slot, and is rolled back.
     ``interrupt()`` on the connection from another thread ends the query with
     :class:`SqlDeadlineError`. Raises :class:`SqlError` if the query is not allowed or fails, or if
-    its result has more than ``rows_max`` rows or ``bytes_max`` bytes.
+    its result has more than ``rows_max`` rows or ``bytes_max`` bytes. With ``known_until_ms``, in
+    milliseconds since 1970, ``slot_at`` refuses a time after both that and the newest commit.
     """
     import duckdb
 
@@ -252,6 +261,8 @@ def run_select(
     try:
         if _brackets(sql) > BRACKETS_MAX:
             raise SqlTooLargeError(f"the query nests brackets more than {BRACKETS_MAX} deep")
+        if known_until_ms is not None:
+            connection.execute(f"SET VARIABLE known_until = epoch_ms({known_until_ms:d})")
         _check_zones(connection, sql, params, _check_allowed(connection, sql))
         connection.execute("BEGIN TRANSACTION READ ONLY")
         # The first read pins what the transaction sees, so that `slot` belongs to the rows.
@@ -319,11 +330,13 @@ def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> object:
 def _check_zones(
     connection: duckdb.DuckDBPyConnection, sql: str, params: Params, tree: object
 ) -> None:
-    """Raise :class:`SqlInvalidError` if DuckDB would drop the zone of a time in ``sql``, which is
-    parsed as ``tree``. Planning evaluates constants, so the query's limits must be in force."""
+    """Raise :class:`SqlInvalidError` if DuckDB would drop or guess the zone of a time in ``sql``,
+    which is parsed as ``tree``. Planning evaluates constants, so the query's limits must be in
+    force."""
     import duckdb
 
     values = by_name(params)
+    _check_unambiguous(tree, values)
     # A list that also holds a datetime loses its zones before it is cast.
     texts = {name: value for name, value in values.items() if isinstance(value, str)}
     if len(zoned_texts(tree, values)) == len(zoned_texts(cast_to_zoned(tree), texts)):
@@ -336,6 +349,7 @@ def _check_zones(
     except (KeyError, ValueError, RecursionError, duckdb.OutOfMemoryException):
         plans = None
     connection.rollback()
+    _check_unambiguous(plans, values)
     # A plan lacks the casts that were evaluated while planning, such as in the arguments of range.
     if dropped := zoned_texts(cast_to_timestamp([tree, plans], duckdb.__version__), values):
         raise SqlInvalidError(
@@ -349,6 +363,11 @@ def _check_zones(
             f"DuckDB might ignore the zone of {unclear[0]!r:.80}, and this query cannot be checked "
             "for that. Cast the text to TIMESTAMPTZ if it is a time, or else to VARCHAR"
         )
+
+
+def _check_unambiguous(tree: object, values: Mapping[str, object]) -> None:
+    if zone := ambiguous_zone(tree, values):
+        raise SqlInvalidError(f"the abbreviation {zone} is ambiguous. {AMBIGUOUS_ADVICE}")
 
 
 def _limited_distance(name: str) -> str:
@@ -519,6 +538,7 @@ class Queries:
         rows_max: int = ROWS_MAX,
         bytes_max: int = RESULT_BYTES_MAX,
         caller: str = "",
+        known_until_ms: int | None = None,
     ) -> QueryResult:
         """Run one SELECT. Raises :class:`SqlError`. Cancelling the call interrupts the query.
 
@@ -526,11 +546,17 @@ class Queries:
         cannot be interrupted, or :class:`SqlBusyError` if the query still waits for its turn. A
         result above ``rows_max`` or ``bytes_max`` is an error too. ``caller`` is the client; local
         callers have "". If the caller has used a part of the deadline, ``left_s`` is the rest.
+        ``known_until_ms`` is as in :func:`run_select`.
         """
         self._check_admitted(sql, caller)
         deadline_ms = max(1, min(deadline_ms, DEADLINE_MS_MAX))
         select = functools.partial(
-            run_select, sql=sql, params=params, rows_max=rows_max, bytes_max=bytes_max
+            run_select,
+            sql=sql,
+            params=params,
+            rows_max=rows_max,
+            bytes_max=bytes_max,
+            known_until_ms=known_until_ms,
         )
         running: _Running | None = None
         try:

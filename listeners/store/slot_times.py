@@ -4,13 +4,16 @@ The macro has to avoid a name clash. DuckDB expands a macro by substituting the 
 body. If a user passes a column named ``time``, for example, that name could then refer to the
 ``time`` column of a table that the macro itself reads. So the macro uses its argument only once, in
 a place where none of its own columns is in scope.
+
+A listener whose data is old sets the variable ``known_until`` for the query (``sql.queries``). In a
+saved copy, the variable is never set.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from trex_paxos.listeners.sql.offsets import MISREAD_ZONES
+from trex_paxos.listeners.sql.offsets import AMBIGUOUS_ADVICE, AMBIGUOUS_ZONES
 
 _ZONED: Final = r"'^(.*?\d:\d\d)(:[\d.]+)?\s*([A-Za-z+-].*)$'"
 """A time with a zone, in three parts: up to the minutes, the seconds, and the zone."""
@@ -46,11 +49,11 @@ _SLOT_AT: Final = f"""CREATE OR REPLACE MACRO main.slot_at(at_time) AS (
     gap AS (
         SELECT min(last_slot) + 1 AS first_slot, min(gap_end) AS last_slot
         FROM internal.earlier_history WHERE last_slot >= (SELECT slot FROM found)
-    )
+    ),
+    known AS (SELECT CAST(getvariable('known_until') AS TIMESTAMP) AS until)
     SELECT CASE
-        WHEN zone IN {tuple(MISREAD_ZONES)} THEN error(
-            'the abbreviation ' || zone || ' is ambiguous. Give an offset such as +01, or a name '
-            || 'such as Europe/London')
+        WHEN zone IN {AMBIGUOUS_ZONES} THEN error(
+            'the abbreviation ' || zone || ' is ambiguous. {AMBIGUOUS_ADVICE}')
         WHEN utc IS NULL THEN error(
             coalesce('"' || text || '"', 'NULL') || ' is not a time. Give a date and a time, '
             || 'such as ''2027-01-03 14:03'' in UTC, or ''2027-01-03 14:03+01''')
@@ -65,8 +68,12 @@ _SLOT_AT: Final = f"""CREATE OR REPLACE MACRO main.slot_at(at_time) AS (
             utc || ' UTC is in a gap of history, which begins after ' || found.time
             || ' UTC: slots ' || gap.first_slot || ' to ' || gap.last_slot || ' had left the log '
             || 'of the voters before this listener got them. Ask another listener')
+        WHEN following.slot IS NULL AND utc > found.time AND utc > known.until THEN error(
+            utc || ' UTC is too recent: the data of this listener may be out of date, so the last '
+            || 'time that it can answer is ' || greatest(known.until, found.time)
+            || ' UTC. Ask another listener, or for an earlier time')
         ELSE found.slot END
-    FROM asked, found, following, gap
+    FROM asked, found, following, gap, known
 )"""  # noqa: S608
 
 SLOT_TIMES: Final = (_IN_UTC, _SLOT_AT)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import signal
 from functools import partial
 from pathlib import Path
@@ -83,7 +82,6 @@ def sql(
     of a data store: ring_nodes, ring_health, ring_zone_loss, ring_plans. For workers: partitions.
     """
     from trex_paxos.dashboard.cli import tables
-    from trex_paxos.listeners.sql.offsets import AMBIGUOUS_ZONES, MISREAD_ZONES
     from trex_paxos.listeners.sql.queries import SqlDeadlineError, SqlError
     from trex_paxos.listeners.sql.unix_socket import PauseRequest, Request, reply_from
 
@@ -91,7 +89,6 @@ def sql(
         end(USAGE, "pass either one SELECT, or --save FILE")
     path = listener_socket(call, listener, directory or _folder_of_unit(call, listener))
     deadline_ms = max(1, round(call.deadline_s * 1000))
-    text = ""
     try:
         if save is not None:
             _save(call, path, save, PauseRequest(deadline_ms, at_least, read))
@@ -101,9 +98,7 @@ def sql(
     except SqlDeadlineError as error:
         end(NO_QUORUM, str(error))
     except SqlError as error:
-        _warn_about_zones(text, AMBIGUOUS_ZONES)  # slot_at's own error explains the others
         end(REFUSED, str(error).splitlines()[0])
-    _warn_about_zones(text, AMBIGUOUS_ZONES | MISREAD_ZONES)
     columns = _unique(result.columns)
     rows: list[dict[str, object]] = [
         {
@@ -115,16 +110,6 @@ def sql(
     tables.show(rows, call.as_json, f"no rows ({', '.join(columns)})", verbatim=True)
     age_ms = None if read == "linearizable" else result.age_ms  # a majority has just confirmed it
     typer.echo(f"as of slot {result.slot}, {_how_old(result.lag, age_ms)}", err=True)
-
-
-def _warn_about_zones(query: str, zones: dict[str, str]) -> None:
-    """Warn about each abbreviation in ``zones`` that ``query`` uses as a time zone."""
-    for short, zone in zones.items():
-        if re.search(rf"(?i)(\d:\d\d[:.\d]*\s*|time\s*zone[\s(]*'){short}\b", query):
-            why = f"{short} is ambiguous, and is read as {zone}"
-            typer.echo(
-                f"warning: {why}. For a different time zone, use its offset or full name", err=True
-            )
 
 
 def _save(call: Call, socket: Path, target: Path, request: PauseRequest) -> None:

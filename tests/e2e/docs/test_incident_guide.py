@@ -119,15 +119,6 @@ def test_the_local_time_is_that_of_its_zone(outage):
     assert utc.replace(tzinfo=UTC) == local.replace(tzinfo=ZoneInfo("Europe/Berlin"))
 
 
-def test_an_ambiguous_zone_gets_a_warning(outage):
-    def printed(time):
-        return outage.typed(f"trex sql \"SELECT slot_at('{time}')\" 2>&1 || true")
-
-    assert "CST is ambiguous, and is read as America/Chicago" in printed("2999-01-03 14:03 CST")
-    assert "Asia/Kolkata" in printed("2000-01-03 14:03:00 ist")  # which is before the history
-    assert "ambiguous" not in printed("2999-01-03 14:03 EST")
-
-
 @pytest.mark.skipif(PYTHON is None, reason="python-with-dataframes is not installed")
 def test_the_copy_reaches_pandas_polars_and_parquet_without_trex(outage):
     outage.typed(blocks("sh", GUIDE)[-1])

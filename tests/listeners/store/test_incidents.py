@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from datetime import datetime, timedelta
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -31,7 +32,6 @@ from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.wire.messages import Kind, Value
 from trex_paxos.listeners.changes import difference
-from trex_paxos.listeners.sql.offsets import AMBIGUOUS_ZONES, MISREAD_ZONES
 from trex_paxos.listeners.sql.queries import SqlInvalidError, run_select
 from trex_paxos.listeners.store.database import Store
 from trex_paxos.listeners.store.history import Bridge
@@ -319,19 +319,37 @@ def test_no_name_within_a_macro_hides_the_callers(hourly, name):
         assert run(hourly, column).rows == run(hourly, table).rows == ((rows,),)
 
 
-def test_an_abbreviation_that_duckdb_misreads_is_rejected(hourly):
-    for zone in ("AST", "BST", "NST", "SST", "bst"):
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT slot_at('2027-01-03 14:03 CST')",
+        "SELECT slot_at(TIMESTAMPTZ '2027-01-03 14:03:00 CST')",
+        "SELECT time AT TIME ZONE 'UTC' AT TIME ZONE 'cst' FROM commits",
+        "SELECT slot FROM commits WHERE time AT TIME ZONE 'UTC' < '2027-01-03 14:03:00 CST'",
+    ],
+)
+def test_an_ambiguous_abbreviation_is_rejected_wherever_it_is_a_zone(hourly, sql):
+    assert "CST is ambiguous" in refusal(hourly, sql)
+    assert run(hourly, "SELECT count(*) FROM config WHERE value = 'CST'").rows == ((0,),)
+
+
+def test_slot_at_refuses_a_time_after_the_last_that_is_known(hourly):
+    ((slot, newest),) = run(hourly, "SELECT max(slot), max(time) FROM commits").rows
+    later = newest + timedelta(hours=1)
+    later_ms = (later - EPOCH) // timedelta(milliseconds=1)
+    for known_until_ms, last in ((0, newest), (later_ms, later)):
+        ask = partial(run, hourly, "SELECT slot_at(?)", known_until_ms=known_until_ms)
+        assert ask(params=[last]).rows == ((slot,),)
+        with pytest.raises(SqlInvalidError, match=f"can answer is {last} UTC"):
+            ask(params=[last + timedelta(milliseconds=1)])
+
+
+def test_slot_at_rejects_ambiguous_abbreviations_and_no_others(hourly):
+    for zone in ("ART", "AST", "BST", "CST", "IST", "MST", "NST", "PST", "SST", "bst"):
         assert "Europe/London" in refusal(hourly, f"SELECT slot_at('2027-01-03 14:03 {zone}')")
-    times = "08:03 CST", "19:33 IST", "06:03 PST", "09:03 EST", "23:03 JST"
+    times = "15:03 CET", "09:03 EST", "23:03 JST"
     sql = "SELECT " + ", ".join(f"slot_at('2027-01-03 {time}')" for time in times)
     assert run(hourly, sql).rows == ((14,) * len(times),)
-
-
-def test_duckdb_reads_the_abbreviations_as_the_zones_that_warnings_name(hourly):
-    for zones in (MISREAD_ZONES | AMBIGUOUS_ZONES).items():
-        for time in ("2027-01-03", "2027-07-03"):
-            sql = "SELECT timezone($2, $1::TIMESTAMP) = timezone($3, $1::TIMESTAMP)"
-            assert run(hourly, sql, params=[time, *zones]).rows == ((True,),)
 
 
 def test_what_is_no_time_or_no_slot_gets_advice(hourly):
