@@ -758,14 +758,22 @@ def silence_advice(silence: Silence | None, *, is_heard: bool) -> str:
         return _LISTENS[silence]
     if not is_heard:
         return ""
-    advice = ADDRESS_CAUSES if silence else "Its heartbeats may be lost or rejected here."
+    advice = (
+        unreachable_causes(silence) if silence else "Its heartbeats may be lost or rejected here."
+    )
     return f"Another voter heard it a moment ago, so it runs, unless it has just stopped. {advice}"
 
 
-ADDRESS_CAUSES: Final = (
-    "Possible causes are a wrong listen_host or port in a cluster file, a host name that resolves "
-    "to another address, and a firewall."
-)
+def unreachable_causes(silence: Silence | None) -> str:
+    """Why a voter that runs may not have answered. Only a refused connection rules out that the
+    network or a machine was too slow."""
+    slow = "" if silence == "refused" else "packet loss, a busy machine, "
+    return (
+        f"Possible causes are {slow}a wrong listen_host or port in a cluster file, a host name "
+        "that resolves to another address, and a firewall."
+    )
+
+
 _MAY_BE_STOPPED: Final = (
     "Check that its process runs (`systemctl status trex-voter@{}`), and read its log. If it runs, "
     "check its disk, its host and listen_host, and the network."

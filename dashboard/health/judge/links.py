@@ -23,8 +23,8 @@ def still(evidence: Evidence) -> Iterator[Finding]:
             f"does not reach {others} by TCP, although UDP works, so it cannot send them large "
             "values",
             "Possible causes are a wrong listen_host, a host name that resolves to another "
-            "address, a firewall (peer_port, TCP), a small MTU, and a certificate or clock that "
-            "makes TLS fail. A leader that cannot reach a majority steps down, if the others can "
-            "form one.",
+            "address, a firewall (peer_port, TCP), packet loss, a small MTU, and a certificate or "
+            "clock that makes TLS fail. A leader that cannot reach a majority steps down, if the "
+            "others can form one.",
             "link_still", f"no TCP to {others}",
         )  # fmt: skip

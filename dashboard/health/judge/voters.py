@@ -16,13 +16,13 @@ from trex_paxos.dashboard.health.evidence.evidence import Evidence, Reply
 from trex_paxos.dashboard.health.evidence.heard import Heard, awaited_ms, silent_after_ms
 from trex_paxos.dashboard.health.evidence.heartbeats import is_waking
 from trex_paxos.dashboard.health.evidence.majority import (
-    ADDRESS_CAUSES,
     FULL_LINK_ADVICE,
     RENEW,
     REPAIR_CUT,
     Health,
     listed,
     silence_advice,
+    unreachable_causes,
 )
 from trex_paxos.dashboard.health.finding import Finding, Level, unchecked, well
 from trex_paxos.dashboard.health.judge.stream import ARCHIVE_CAUSES, NOT_ALLOWED
@@ -129,7 +129,7 @@ def _open(evidence: Evidence, reply: Reply) -> str:
     if reply.voter not in evidence.heard_now:
         return _start(evidence, reply)
     if reply.silence != "expired":
-        return silence_advice(reply.silence, is_heard=False) or ADDRESS_CAUSES
+        return silence_advice(reply.silence, is_heard=False) or unreachable_causes(reply.silence)
     report = evidence.reports.get(reply.voter)
     reported = report and report.certificate_until_s
     return "" if reported else RENEW  # else the certificate check advises

@@ -156,6 +156,15 @@ def test_a_voter_that_the_leader_hears_is_not_called_stopped(is_heard):
     assert ("resolves to another address" in text, "systemctl" in text) == (is_heard, not is_heard)
 
 
+@pytest.mark.parametrize("error", [TimeoutError("timed out"), ConnectionRefusedError("refused")])
+def test_a_timeout_is_not_blamed_on_addresses_alone(error):
+    found = {voter: status(voter) for voter in VOTERS} | {4: failure(error)}
+    answers = tuple(reply_of(CLUSTER.voter(voter), each) for voter, each in found.items())
+    for text in (by_status(found), by_doctor(evidence(replies=answers))):
+        assert "a firewall" in text
+        assert ("packet loss, a busy machine" in text) == isinstance(error, TimeoutError)
+
+
 @pytest.mark.parametrize(("days", "words"), [(800, "800 d ahead of"), (-30, "30 d behind")])
 def test_a_wrong_clock_is_named_when_its_voter_closes_connections(days, words):
     answers = list(replies())
