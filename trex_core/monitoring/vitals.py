@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
+from trex_paxos.core.addresses import with_port
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.monitoring.alarms import divergence_words, listener_words
 from trex_paxos.core.stream.freshness import NEVER, OLD_MS
@@ -442,10 +443,8 @@ def _voter(vitals: VoterVitals, silent_ms: int) -> Iterator[Check]:
         f"{waits.commit_ms / 1000:.1f} s. `trex status` shows the likely cause"
     )
     yield Check("commits", why if waits.commit_ms > STALL_MS else "")
-    no_vote = (
-        f"it is not allowed to vote with its current disk. Run `trex voters replace {status.voter}`"
-    )
-    yield Check("vote", "" if vitals.votes else no_vote)
+    has_quorum = 0 <= age_ms <= QUORUM_MS
+    yield Check("vote", "" if vitals.votes else _why_no_vote(status, has_quorum=has_quorum))
     behind = f"it is missing {vitals.lacks:,} slots of the log, and is fetching them"
     yield Check("log", behind if vitals.lacks > BEHIND_SLOTS else "")
     full = f"its disk is full: {status.free_bytes >> 20} MiB are free. It accepts no writes"
@@ -457,6 +456,26 @@ def _voter(vitals: VoterVitals, silent_ms: int) -> Iterator[Check]:
     yield Check("certificate", "its certificate has expired. Renew it" if ended else why)
     found = status.divergence
     yield Check("state", f"it {divergence_words(found)}" if found and found.outvoted else "")
+
+
+def _why_no_vote(status: Status, *, has_quorum: bool) -> str:
+    if status.eras is not None and status.voter not in status.eras.now.voters:
+        seat = status.seat
+        address = with_port(seat.host, seat.client_port) if seat else "HOST:PORT"
+        return (
+            "it is not one of the cluster's voters. If it was removed, stop it. To make it a "
+            f"voter, run `trex voters add {address}`"
+        )
+    why = "it is not allowed to vote with its current disk"
+    if not has_quorum:
+        return (
+            f"{why}, and only a majority of the voters can change that. `trex doctor` says "
+            "whether to start other voters or to recover the cluster"
+        )
+    return (
+        f"{why}. If another process already runs as voter {status.voter}, stop this one. "
+        f"Otherwise, run `trex voters replace {status.voter}`"
+    )
 
 
 def _listener(vitals: ListenerVitals) -> Iterator[Check]:

@@ -33,8 +33,11 @@ from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     Ballot,
     Divergence,
+    Era,
+    Eras,
     MissingVote,
     PeerView,
+    Seat,
     Status,
     Waits,
 )
@@ -58,6 +61,24 @@ VOTER_2 = VoterVitals(
 
 def waiting(waits: Waits) -> VoterVitals:
     return replace(VOTER_2, status=replace(STATUS, waits=waits))
+
+
+@pytest.mark.parametrize(
+    ("voters", "quorum_age_ms", "advice"),
+    [
+        ((1, 3), -1, "If it was removed, stop it. To make it a voter, run `trex voters add b:7`"),
+        ((1, 3), 10, "If it was removed, stop it. To make it a voter, run `trex voters add b:7`"),
+        ((1, 2, 3), 10, "stop this one. Otherwise, run `trex voters replace 2`"),
+        ((1, 2, 3), -1, "or to recover the cluster"),
+        ((1, 2, 3), QUORUM_MS + 1, "or to recover the cluster"),
+    ],
+)
+def test_a_voter_is_told_to_replace_its_disk_only_if_that_can_work(voters, quorum_age_ms, advice):
+    eras = Eras(Era(0, 0, 0, tuple(Seat(voter, 1) for voter in voters)))
+    status = replace(STATUS, eras=eras, seat=Seat(2, 5, host="b", client_port=7))
+    vitals = replace(VOTER_2, status=status, votes=False, quorum_age_ms=quorum_age_ms)
+    why = dict(checks(vitals, NOW_S))["vote"]
+    assert why.endswith(advice) and ("voters replace" in why) == ("voters replace" in advice)
 
 
 def failed(vitals, after_ms=0) -> list[str]:
