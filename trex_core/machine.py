@@ -94,8 +94,8 @@ class Machine(Protocol):
 
     The machine must be deterministic. The same commands in the same slots must give the same
     results and the same snapshot bytes, regardless of the host, the time and the hash seed.
-    ``trex_paxos.testing.check_machine`` tests part of this: it compares results, but only within
-    one process. For example:
+    ``trex_paxos.testing.check_machine`` tests part of this, but only within one process. It also
+    finds state that a snapshot loses, which a running voter cannot detect. For example:
 
         class Counter:
             total = 0

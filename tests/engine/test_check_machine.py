@@ -112,7 +112,6 @@ def test_a_clock_of_whole_seconds_is_found(pauses):
 
 
 def test_a_query_shows_what_no_result_does():
-    check_machine(Silent, COMMANDS)
     with pytest.raises(WrongMachine, match="query b'all', after command 1, b'a', gives b'a' at"):
         check_machine(Silent, COMMANDS, [b"all"])
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
@@ -10,6 +11,7 @@ from typing import Final, NamedTuple
 
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.machine import GuardedMachine, Machine, QueryFailed
+from trex_paxos.testing.attributes import differing_attributes, not_state_of
 
 CLOCK_STEP_S: Final = 1.0
 """The pause after the first run, so that a clock of whole seconds has moved on."""
@@ -23,7 +25,9 @@ PASSED: Final = (
 )
 _NOT_DETERMINISTIC: Final = (
     "The usual causes are a clock, random numbers, state that is shared between instances of the "
-    "class, and results from pickle, which can encode equal values as different bytes"
+    "class, and results from pickle, which can encode equal values as different bytes. If the "
+    "state is in a file, give each machine a new one, with a factory such as "
+    'lambda: MyMachine(tmp_path / f"{uuid.uuid4()}.db")'
 )
 _NOT_RESTORED: Final = (
     "The usual causes are a snapshot or restore method that is only a stub or omits a field, and "
@@ -38,7 +42,7 @@ _QUERY_WRITES: Final = (
 
 class WrongMachine(AssertionError, BaseTrexError):  # noqa: N818 - a finding, not an error of TRex
     """:func:`check_machine` has found that replicas of a :class:`Machine` would diverge. The
-    message names the first command that shows the difference, and the usual causes."""
+    message names the command or the attributes that show the difference, and what to look for."""
 
 
 def check_machine(
@@ -52,7 +56,12 @@ def check_machine(
 
         check_machine(Counter, [b"40", b"2", b"not a number", b"-7"], queries=[b""])
 
-    - ``factory``: a class or function that creates a new machine.
+    It also compares the machine's attributes with those of a restored copy, as far as they are
+    plain data. To exempt an attribute that is not state, such as a cache, list it in the class, as
+    in ``not_state = ("cache",)``.
+
+    - ``factory``: a class or function that creates a new machine. If the machine keeps its state
+      in a file, use a new temporary file each time.
     - ``commands``: the commands to apply. They get the slots 1, 2, 3 and so on.
     - ``queries``: queries whose results are compared after each command. A query must not change
       later results, or leave a lasting change in the snapshot. Apart from that, the check does not
@@ -60,7 +69,7 @@ def check_machine(
 
     Returns a note on what the check cannot detect.
 
-    Raises :class:`WrongMachine` for the first result that differs.
+    Raises :class:`WrongMachine` for the first result that differs, or for attributes that differ.
     """
     commands, queries = _listed("commands", commands), _listed("queries", queries)
     trial = _Trial(factory, commands, queries)
@@ -71,6 +80,7 @@ def check_machine(
     if queries:
         trial.check_results_without_queries()
         trial.check_snapshot_without_queries()
+    trial.check_attributes()
     return PASSED
 
 
@@ -130,9 +140,7 @@ class _Trial:
 
     def at_a_used_machine(self) -> Iterator[_Difference]:
         """The same for a machine that has a state already, as before a catch-up or an undo."""
-        used = self._new()
-        for slot in self._commands:
-            self._apply(used, slot)
+        used = self._after(len(self._commands))
         for slot, snapshot in self._snapshots.items():
             which = f"a used machine that was restored before command {slot}"
             yield from self._run(_restored(used, snapshot), slot, which, _NOT_REPLACED)
@@ -158,6 +166,44 @@ class _Trial:
         if before == after and Counter(queried) != Counter(before):
             _require_same("snapshot", queried, before)
 
+    def check_attributes(self) -> None:
+        """Look for lost state that no result has shown. Queries are left out: they fill caches."""
+        # What differs between two new machines, such as the path of a file, cannot be state.
+        own = differing_attributes(self._new().machine, self._new().machine)
+        found: dict[str, str] = {}
+
+        def compare(one: GuardedMachine, other: GuardedMachine, when: str, where: str) -> None:
+            for name, text in differing_attributes(one.machine, other.machine).items():
+                if name not in own:
+                    found.setdefault(name, f"{when}, {text} {where}")
+
+        # Each run has its own machine, because a restore may overwrite a file that they share.
+        for last in (*(slot - 1 for slot in self._snapshots if slot > 1), len(self._commands)):
+            machine = self._after(last)
+            where = "in a new machine that was restored from its snapshot"
+            compare(machine, self._copy(machine), f"After command {last}", where)
+        first = self._snapshots[1]
+        used = _restored(self._after(len(self._commands)), first)
+        when = "After a used machine has restored an earlier snapshot"
+        compare(used, _restored(self._new(), first), when, "in a new machine that did the same")
+        if found:
+            names = ", ".join(map(json.dumps, [*not_state_of(used.machine), *found]))
+            raise WrongMachine(
+                f"snapshot and restore do not bring back {', '.join(found)}. "
+                f"{'. '.join(found.values())}. If that is state, correct snapshot and restore. If "
+                f"it is not, as with a cache, add this line to the class: not_state = ({names},)"
+            )
+
+    def _copy(self, machine: GuardedMachine) -> GuardedMachine:
+        snapshot = _snapshot(machine)  # first, because a new machine may clear a shared file
+        return _restored(self._new(), snapshot)
+
+    def _after(self, last: int) -> GuardedMachine:
+        machine = self._new()
+        for slot in range(1, last + 1):
+            self._apply(machine, slot)
+        return machine
+
     def _queries_change_a_snapshot(self) -> bool:
         machine = self._new()
         for slot in self._commands:
@@ -174,7 +220,7 @@ class _Trial:
             self._apply(machine, slot)
             list(self._ask(machine, queries))
         # What a restore or a later command discards was only a cache.
-        machine = _restored(self._new(), _snapshot(machine))
+        machine = self._copy(machine)
         for slot, command in self._commands.items():
             machine.apply(len(self._commands) + slot, command)
         return _snapshot(machine)
@@ -185,7 +231,7 @@ class _Trial:
         for slot in range(first, len(self._commands) + 1):
             outcome = self._apply(machine, slot)
             if is_copied:
-                machine = _restored(self._new(), _snapshot(machine))
+                machine = self._copy(machine)
             outcomes = [outcome, *self._ask(machine, self._queries)]
             command = f"command {slot}, {_shown(self._commands[slot])},"
             names = [command, *(f"query {_shown(each)}, after {command}" for each in self._queries)]
