@@ -34,7 +34,7 @@ with FileStorage(f"voter-{me}") as storage:
         format_storage(storage, UUID(os.environ["CLUSTER_ID"]), voter=me, voters=ADDRESSES)
         sys.exit()
     network = TcpNetwork(me, ADDRESSES, os.environ["CLUSTER_KEY"])
-    with open_engine_blocking(Counter(), storage, network, strict_replay=True) as voter:
+    with open_engine_blocking(Counter(), storage, network) as voter:
         for number in sys.argv[2:]:
             print(voter.submit(number.encode(), deadline_s=60).decode(), flush=True)
         voter.wait()

@@ -131,9 +131,7 @@ def application(voter: EngineVoter, network: HttpNetwork) -> Starlette:
 async def serve(storage: SqliteStorage, me: int) -> None:
     async with httpx.AsyncClient(trust_env=False) as client:
         network = HttpNetwork(client)
-        async with open_engine(
-            KeyValues(), storage, network, voter=me, strict_replay=True
-        ) as voter:
+        async with open_engine(KeyValues(), storage, network, voter=me) as voter:
             app = application(voter, network)
             config = uvicorn.Config(app, URLS[me].host, URLS[me].port, log_level="warning")
             server = uvicorn.Server(config)
@@ -148,6 +146,7 @@ def main() -> None:
     parser.add_argument("id", type=int, choices=URLS)
     parser.add_argument("--joining", action="store_true", help="format for a cluster that exists")
     parser.add_argument("--state", type=Path, help="the file that salvage writes, and format reads")
+    parser.add_argument("--after-slot", type=int, default=0, help="with --state: start above it")
     options = parser.parse_args()
     if options.action == "salvage" and options.state is None:
         parser.error("salvage needs --state")
@@ -161,6 +160,7 @@ def main() -> None:
                 voters=list(URLS),
                 joining=options.joining,
                 state=options.state and options.state.read_bytes(),
+                after_slot=options.after_slot,
             )
         elif options.action == "salvage":
             options.state.write_bytes(salvage(KeyValues(), storage))

@@ -55,7 +55,7 @@ signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 me = int(sys.argv[1])
 with FileStorage(f"voter-{me}") as storage:
     network = TcpNetwork(me, ADDRESSES, os.environ["CLUSTER_KEY"])
-    with open_engine_blocking(Locks(), storage, network, strict_replay=True) as voter:
+    with open_engine_blocking(Locks(), storage, network) as voter:
         for verb, name, number in map(str.split, sys.stdin):
             if verb == "take":
                 print(take(voter, name, int(number)), flush=True)

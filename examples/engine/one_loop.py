@@ -24,7 +24,7 @@ class Text:
 
 cluster_id, voters = uuid4(), (1, 2, 3)
 disks = {voter: first_records(cluster_id, voter=voter, voters=voters) for voter in voters}
-engines = {voter: Engine(Text(), disks[voter], strict_replay=True) for voter in voters}
+engines = {voter: Engine(Text(), disks[voter]) for voter in voters}
 engines[2].submit(b", world")
 
 for _ in range(500):  # ten simulated seconds

@@ -286,8 +286,8 @@ async def test_a_close_does_not_overwrite_the_successor_of_a_deleted_storage(tmp
         assert successor.load() == records
 
 
-def test_a_released_program_starts_with_an_error_in_the_log(caplog):
-    with test_blocking.alone(crashed(), Changed()) as voter:
+def test_accepted_results_leave_an_error_in_the_log(caplog):
+    with test_blocking.alone(crashed(), Changed(), strict_replay=False) as voter:
         assert voter.query(b"", SOON_S) == b"BB"
         (warning,) = reports(voter)
     logged = [(each.levelname, each.message) for each in caplog.records]
@@ -298,8 +298,8 @@ def test_a_refused_start_writes_nothing_and_its_advice_works():
     storage = crashed()
     before = storage.records
     with pytest.raises(EngineStorageError, match="run the old code once and close it"):
-        test_blocking.alone(storage, Changed(), strict_replay=True)
+        test_blocking.alone(storage, Changed())
     assert storage.records is before
     test_blocking.alone(storage).close()
-    with test_blocking.alone(storage, Changed(), strict_replay=True) as voter:
+    with test_blocking.alone(storage, Changed()) as voter:
         assert voter.query(b"", read="local") == b"b"

@@ -107,10 +107,12 @@ async def test_each_kind_of_state_founds_a_cluster(tmp_path):
         for voter in group.founders:
             with SqliteStorage(tmp_path / f"{number}-{voter}") as storage:
                 given = {"storage": storage, "new_id": group.cluster, "voter": voter}
+                given["highest"] = 7 << 32
                 await run(snippet("new_id"), format_storage=format_storage, state=state, **given)
                 group.disks[voter] = storage.load()
             group.start(voter)
         assert group.read(3) == b"data"
+        assert group[3].applied > 8 << 32
 
 
 class Keys:

@@ -25,7 +25,9 @@ def steps_of_the_guide():
 def test_each_start_logs_the_divergence_again_and_names_the_repair(caplog):
     storage = Storage()
     storage.records = diverged(Noisy).disks[3]
-    with open_engine_blocking(Noisy(), storage, MemoryNetwork().endpoint(3), tick_s=0.003):
+    machine = Noisy()
+    machine.is_wrong = True
+    with open_engine_blocking(machine, storage, MemoryNetwork().endpoint(3), tick_s=0.003):
         until(lambda: re.search(f"engine.divergence.found.*{HEADING}", caplog.text))
 
 
@@ -49,10 +51,14 @@ def test_the_repair_works_under_load_with_each_voter_as_the_only_right_one(right
 
         def load(voter, snapshots=1):
             """Commit padding until ``voter`` has stored that many snapshots."""
+            # While the wrong voters are the majority, only they take commands.
+            others = voters[voter].status().differs_from
+            is_outvoted = len(others) == 2 and voters[voter].status().voters == ALL
+            serving = voters[others[0] if is_outvoted else voter]
             for _ in range(snapshots):
                 before = read_records(storages[voter].records).snapshot
                 for _ in range(100):
-                    voters[voter].submit(b" " * 1_000_000, SOON_S)
+                    serving.submit(b" " * 1_000_000, SOON_S)
                     if read_records(storages[voter].records).snapshot != before:
                         break
                 else:

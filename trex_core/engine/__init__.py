@@ -22,11 +22,14 @@ P8  All voters have one first state and one history. A voter that did not found 
     that state. A voter that has the first slot stores nothing of another history.
 P9  A voter whose storage has gone back in time halts once that is certain. It never answers with
     the results of an earlier instance.
-P10 A close leaves no command to replay. A replay that gives other results than before is reported.
+P10 A close leaves no command to replay. A replay that gives other results than before fails the
+    start, or is reported if the caller accepts it.
 P11 A local query sees only committed commands, and only at a voter of a founded cluster.
 P12 A divergence that was found stays with the states: through restarts, and in their copies. It
     ends only when the states are found equal, or one of them has left the cluster. A voter warns if
     it copies a state from which it differed, or if only equal snapshots ended the divergence.
+P13 A voter rejects commands and linearizable queries while it differs from a majority that has
+    reported that it agrees within itself, also after a restart. It still does everything else.
 
 A divergence clears without a repair only when the voters' snapshots become identical and their last
 1,024 results match.

@@ -118,6 +118,11 @@ class Commands:
         """Take a new command."""
         self._unsent[request] = command, self._tick, self._tick + deadline_ticks
 
+    def open_requests(self) -> list[int]:
+        """The requests of all commands that are neither applied nor given up."""
+        sent = (each.request for each in self._sent.values() if each.command is not None)
+        return [*sent, *self._unsent]
+
     def give_up(self, request: int) -> bool:
         """Stop sending the command of ``request``. Returns True if it was sent, and so may run."""
         if self._unsent.pop(request, None) is not None:

@@ -14,6 +14,8 @@ from __future__ import annotations
 
 import hashlib
 from contextlib import suppress
+from enum import Enum, auto
+from itertools import combinations
 from typing import Final
 
 import msgspec
@@ -42,6 +44,15 @@ ONLY_SNAPSHOTS_EQUAL: Final = (
 )
 
 
+class Standing(Enum):
+    """Whether a voter may answer from its own state (P13)."""
+
+    SERVING = auto()
+    UNDECIDED = auto()
+    """It differed from a majority before this start, and has not heard from those voters yet."""
+    OUTVOTED = auto()
+
+
 class Comparing:
     """The comparison of the instance ``me`` with the other voters."""
 
@@ -50,12 +61,16 @@ class Comparing:
         """The state is hashed after each multiple of this power of two; 0: never."""
         self.warnings: Final[set[str]] = set()
         """The ways in which ``differs_from`` was cleared that may hide a wrong state."""
-        self._incarnation = me[1]
+        self._disk, self._incarnation = me[:2], me[1]
         self._replica = replica
         self._store = store
         self._disks: tuple[Disk, ...] = ()
         self._heard: dict[Disk, tuple[int, Marks]] = {}
         """The boot and the marks of each of ``_disks`` that this instance has heard from."""
+        self._established = set(store.marks.differing)
+        """The differing voters that have had time to compare with each other: those from before
+        this start, and those that have reported their agreement. A restart of one of them erases
+        that report, but not the marks, so they agree unless their marks say otherwise."""
         self._comparison = VoterComparison(
             me[:2], replica.hashes, states_count=False, hides_state=True
         )
@@ -66,6 +81,29 @@ class Comparing:
     def differs_from(self) -> tuple[int, ...]:
         """The voters whose results have differed, and whose states have not been equal since."""
         return tuple(voter for voter, _ in self._store.marks.differing)
+
+    def standing(self, era: Era) -> Standing:
+        """P13: whether a majority of the voters of ``era`` agrees, and differs from this voter."""
+        differing = [disk for disk in self._store.marks.differing if disk in era.disks]
+        standing = Standing.SERVING
+        for group in combinations(differing, len(era.seats) // 2 + 1):
+            if self._is_united(group):
+                self._established.update(group)
+                return Standing.OUTVOTED
+            if self._established.issuperset(group) and self._heard.keys().isdisjoint(group):
+                standing = Standing.UNDECIDED
+        return standing
+
+    def _is_united(self, group: tuple[Disk, ...]) -> bool:
+        heard = [self._heard[disk][1].differing for disk in group if disk in self._heard]
+        # P4: a report that does not name this voter may be a late one, from before the divergence.
+        reports = [each for each in heard if self._disk in each]
+        if not reports or any(disk in report for report in reports for disk in group):
+            return False
+        # If all voters differ, this one may notice that first. So silence is not agreement.
+        return self._established.issuperset(group) or (
+            len(reports) == len(group) and self._comparison.all_agree(group)
+        )
 
     def on_hashes(self, sender: InstanceId, hashes: Hashes) -> None:
         """Take another voter's hashes."""
@@ -107,6 +145,7 @@ class Comparing:
                     self.warnings.add(ONLY_SNAPSHOTS_EQUAL)
             if differs:
                 differing.append(disk)
+        self._established.intersection_update(differing)
         self._store.use_marks(msgspec.structs.replace(marks, differing=tuple(differing)))
 
     def each_period(self, era: Era, state_bytes: int) -> Hashes:

@@ -39,8 +39,9 @@ class Engine:
     - ``records``: all the records in this voter's storage.
     - ``voter``: if set, the id of the voter that the records must belong to.
     - ``strict_replay``: unless the previous engine was closed, commands are replayed at startup. If
-      a command gives a different result than before, ``status().warnings`` reports that. With this
-      option, the constructor raises :class:`EngineStorageError` instead.
+      a command gives a different result than before, the constructor raises
+      :class:`EngineStorageError`. Pass False to accept the new results, with a warning in
+      ``status().warnings``.
 
     Raises :class:`EngineStorageError` if there are no records, or if they are corrupt or belong to
     another voter. After a fatal error, every call raises :class:`EngineFailedError`.
@@ -52,7 +53,7 @@ class Engine:
         records: Iterable[bytes],
         *,
         voter: int | None = None,
-        strict_replay: bool = False,
+        strict_replay: bool = True,
     ) -> None:
         stored = read_records([_as_bytes("A record", record) for record in records])
         check_may_start(stored, None if voter is None else voter_ids([voter])[0])
@@ -61,7 +62,7 @@ class Engine:
             raise EngineStorageError(
                 f"{replay_differs(changed)}. The storage is unchanged. To keep the earlier "
                 "results, run the old code once and close it, while a majority of the voters is "
-                "running. To accept the new results, omit strict_replay"
+                "running. To accept the new results, start once with strict_replay=False"
             )
         self._is_closed = False
         self._failure: EngineFailedError | None = None
@@ -90,6 +91,9 @@ class Engine:
         ``deadline_ticks`` tells the engine after how many ticks you will give up. During an
         overload, a command that cannot be answered by then is never sent, and its request stays
         open until you call :meth:`give_up`.
+
+        A voter that has diverged from a majority answers commands and linearizable queries with
+        :class:`Unavailable`, or with :class:`OutcomeUnknown` if it had already sent the command.
         """
         ticks = inf if deadline_ticks is None else float(deadline_ticks)
         return self._request(self._node.submit, _as_bytes("A command", command), ticks)

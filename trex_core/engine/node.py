@@ -21,7 +21,7 @@ from trex_paxos.core.engine.admin import LeaderChange, VoterChange
 from trex_paxos.core.engine.ahead import Ahead
 from trex_paxos.core.engine.catchup import CatchingUp
 from trex_paxos.core.engine.commands import Commands
-from trex_paxos.core.engine.comparing import Comparing
+from trex_paxos.core.engine.comparing import Comparing, Standing
 from trex_paxos.core.engine.leading import Leading
 from trex_paxos.core.engine.log import EncodedSnapshot
 from trex_paxos.core.engine.marks import Mark
@@ -65,7 +65,7 @@ from trex_paxos.core.paxos.state import (
 )
 from trex_paxos.core.paxos.vote_gate import VoteGate
 from trex_paxos.core.replica import Leveled, MachineReplica
-from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown
+from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, Unavailable, permanent
 from trex_paxos.core.snapshot import decode_snapshot
 from trex_paxos.core.wire.frames import FrameError
 from trex_paxos.core.wire.messages import (
@@ -96,8 +96,12 @@ TOO_LATE: Final = (
 )
 PAST_CHANGED: Final = (
     "This voter is running with the new results, so earlier answers may no longer hold. Check your "
-    "data. Closing the voter or taking a snapshot makes the new results final. To make such a "
-    "start fail instead, pass strict_replay=True"
+    "data. Closing the voter or taking a snapshot makes the new results final"
+)
+OUTVOTED: Final = (
+    "This voter's results differ from those of a majority of the voters, so it rejects commands "
+    "and linearizable queries. Use another voter, and follow 'Repair voters that differ' in "
+    "docs/guides/engine.md"
 )
 _SESSION_KINDS: Final = (Kind.OPEN, Kind.CLOSE)
 
@@ -175,6 +179,7 @@ class Node:
         request = self.requests.add(len(command))
         if request in self.requests.waiting:
             self._commands.add(request, command, deadline_ticks)
+            self._reject_if_outvoted()
         return request
 
     def query(self, query: Query) -> int:
@@ -182,6 +187,7 @@ class Node:
         request = self.requests.add(len(query.question) if isinstance(query.question, bytes) else 0)
         if request in self.requests.waiting:
             self._queries.add(request, query)
+            self._reject_if_outvoted()
         return request
 
     def change_voters(self, add: tuple[int, ...], remove: tuple[int, ...]) -> int:
@@ -215,6 +221,24 @@ class Node:
             self.requests.answer(request, error=OutcomeUnknown(summary, None))
         else:
             self.requests.answer(request, error=NoQuorum(f"The request did not run. {reason}"))
+
+    def _standing(self) -> Standing:
+        eras = self._gate.state.eras
+        if not self.store.marks.differing or eras is None:
+            return Standing.SERVING
+        return self._comparing.standing(eras.now)
+
+    def _reject_if_outvoted(self) -> None:
+        """P13: end the requests that this voter would answer from a state that is outvoted."""
+        if self._standing() is not Standing.OUTVOTED:
+            return
+        for request in (*self._queries.take_linearizable_reads(), *self._commands.open_requests()):
+            if self._commands.give_up(request):
+                summary = f"The request may have run, or may run later. {OUTVOTED}"
+                self.requests.answer(request, error=OutcomeUnknown(summary, None))
+            else:
+                error = permanent(Unavailable(f"The request did not run. {OUTVOTED}"))
+                self.requests.answer(request, error=error)
 
     def close(self) -> None:
         """End all requests, and take the last snapshot."""
@@ -260,6 +284,7 @@ class Node:
             return
         state_bytes = sum(map(len, self.store.log.snapshot.parts))
         hashes = self._comparing.each_period(state.eras.now, state_bytes)
+        self._reject_if_outvoted()
         for voter in others:
             self._outbox.send(voter, hashes)
         if self._leading is not None:
@@ -329,6 +354,7 @@ class Node:
             self._on_probe(sender, message)
         else:
             self._comparing.on_hashes(sender, message)
+            self._reject_if_outvoted()
 
     def _should_drop(self, sender: InstanceId, message: PeerMessage) -> bool:
         """True if ``message`` is treated as lost, which is always safe."""
@@ -476,7 +502,8 @@ class Node:
         """Do all that can be done now. Requests wait for this call, so that they form batches."""
         leader = self.leader()
         # A leader drops all requests until the first slot is committed, which sets `eras`.
-        if leader != NO_BALLOT and self._gate.state.eras is not None:
+        has_leader = leader != NO_BALLOT and self._gate.state.eras is not None
+        if has_leader and self._standing() is not Standing.UNDECIDED:  # P13
             self._commands.send(leader, self._replica.applied)
             self._queries.send(leader, self._gate.state.tick)
         self._settle()

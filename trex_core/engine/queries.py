@@ -45,6 +45,11 @@ class Query(msgspec.Struct, frozen=True, gc=False):
     is_local: bool = False
     at_least: int = 0
 
+    @property
+    def is_linearizable_read(self) -> bool:
+        """True if the caller relies on the result being that of the whole cluster."""
+        return isinstance(self.question, bytes) and not self.is_local
+
 
 class Queries:
     """Asks the leader about queries, and answers them from ``replica``.
@@ -82,6 +87,16 @@ class Queries:
             self._try(request, query)
         else:
             self._unconfirmed[request] = query
+
+    def take_linearizable_reads(self) -> list[int]:
+        """Forget the waiting linearizable reads, and return their requests."""
+        confirmed = {request: query for request, (_, query) in self._confirmed.items()}
+        waiting = self._early | confirmed | self._unconfirmed
+        reads = [request for request, query in waiting.items() if query.is_linearizable_read]
+        for request in reads:
+            for stage in (self._early, self._confirmed, self._unconfirmed):
+                stage.pop(request, None)
+        return reads
 
     def give_up(self, request: int) -> None:
         """Forget the query of ``request``, if there is one."""

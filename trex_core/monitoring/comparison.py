@@ -330,9 +330,13 @@ class VoterComparison:
         for group in combinations(differing, self._majority):
             if not any(map(self._is_witness, group)):
                 continue
-            if all(self._agree(a, b) and self._agree(b, a) for a, b in combinations(group, 2)):
+            if self.all_agree(group):
                 return tuple(voter for voter, _ in group)
         return ()
+
+    def all_agree(self, group: Iterable[Disk]) -> bool:
+        """True if each of these other voters has reported that it agrees with all the rest."""
+        return all(self._agree(a, b) and self._agree(b, a) for a, b in combinations(group, 2))
 
     def _is_witness(self, disk: Disk) -> bool:
         compared = self._peers[disk].compared

@@ -127,7 +127,7 @@ def open_engine_blocking(
     voter: int | None = None,
     tick_s: float = 0.02,
     append_in_loop: bool = False,
-    strict_replay: bool = False,
+    strict_replay: bool = True,
 ) -> BlockingEngineVoter:
     """Run one voter in a background thread, to replicate your own state machine.
 

@@ -11,11 +11,12 @@ from typing import Protocol, TypeVar
 from uuid import UUID
 
 from trex_paxos.core.chain import chain_start
+from trex_paxos.core.engine.engine import check_slot
 from trex_paxos.core.engine.log import parts_of
 from trex_paxos.core.engine.records import initial_records
 from trex_paxos.core.engine.values import EngineStorageError
 from trex_paxos.core.replica import Capture
-from trex_paxos.core.seed import first_slot_after
+from trex_paxos.core.seed import AFTER_SLOT_MAX, first_slot_after
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import MAGIC, NOT_FORMED, SnapshotError, decode_snapshot
 from trex_paxos.core.wire.frames import Identity
@@ -69,6 +70,7 @@ def first_records(
     voters: Iterable[int],
     joining: bool = False,
     state: bytes | None = None,
+    after_slot: int = 0,
 ) -> list[bytes]:
     """Return the records that a new voter's storage starts with.
 
@@ -83,11 +85,16 @@ def first_records(
     me = Identity(cluster_id.bytes, voter, incarnation)
     if joining and state is not None:
         raise ValueError("A joining voter copies the state from the cluster. Leave out `state`")
-    parts = () if state is None else tuple(parts_of(_first_state(me.cluster_id, state)))
+    check_slot("after_slot", after_slot)
+    if after_slot > AFTER_SLOT_MAX:
+        raise ValueError(f"after_slot must be at most {AFTER_SLOT_MAX}, not {after_slot}")
+    if after_slot and state is None:
+        raise ValueError("after_slot is for a cluster that starts from a saved state. Pass `state`")
+    parts = () if state is None else tuple(parts_of(_first_state(me.cluster_id, state, after_slot)))
     return initial_records(me, voters, is_joining=bool(joining), parts=parts)
 
 
-def _first_state(cluster_id: bytes, state: object) -> Capture:
+def _first_state(cluster_id: bytes, state: object, after_slot: int) -> Capture:
     """The first snapshot of a cluster that is founded from ``state``."""
     if not isinstance(state, bytes | bytearray | memoryview):
         raise TypeError(f"state must be bytes, not {type(state).__name__}")
@@ -108,7 +115,7 @@ def _first_state(cluster_id: bytes, state: object) -> Capture:
                 "that no old voter can take part in the new cluster"
             )
         data, last_slot = saved.machine, saved.slot
-    slot = first_slot_after(last_slot)
+    slot = first_slot_after(max(last_slot, after_slot))
     # E9: founders promise only to a candidate with the same chain.
     chain = hashlib.blake2b(data, key=b"%b%d" % (cluster_id, slot), digest_size=CHAIN_BYTES)
     return Capture(slot, chain.digest(), NOT_FORMED, NO_SESSIONS, [data], None)
@@ -122,6 +129,7 @@ def format_storage(
     voters: Iterable[int],
     joining: bool = False,
     state: bytes | None = None,
+    after_slot: int = 0,
 ) -> None:
     """Prepare empty storage for a new voter. Call this once, when you install the voter.
 
@@ -140,10 +148,15 @@ def format_storage(
       :func:`salvage`, or else bytes that your machine's ``restore`` accepts. Pass the same bytes to
       all initial voters, with a new ``cluster_id``. The new cluster's slots start far above those
       of the backup, so fencing tokens keep increasing.
+    - ``after_slot``: with ``state``, also start above this slot. If the backup has been restored
+      before, pass the highest slot that the earlier cluster reached, so that no fencing token is
+      issued twice. All initial voters must pass the same number.
 
     Raises :class:`EngineStorageError` if the storage is not empty.
     """
-    records = first_records(cluster_id, voter=voter, voters=voters, joining=joining, state=state)
+    records = first_records(
+        cluster_id, voter=voter, voters=voters, joining=joining, state=state, after_slot=after_slot
+    )
     if list(require_blocking(storage.load())):
         raise EngineStorageError(
             "The storage is not empty, so it was not formatted: a voter must never forget its "

@@ -396,6 +396,9 @@ class EngineVoter:
     A request that times out raises :class:`NoQuorum` if it did not run and never will. Otherwise it
     raises :class:`OutcomeUnknown`, which means that it may have run, or may run later. A request
     that you cancel may also still run.
+
+    A voter that has diverged from a majority raises :class:`Unavailable` for :meth:`submit` and for
+    linearizable queries, until it is repaired.
     """
 
     def __init__(self, runner: _Runner) -> None:
@@ -539,7 +542,7 @@ async def open_engine(
     voter: int | None = None,
     tick_s: float = 0.02,
     append_in_loop: bool = False,
-    strict_replay: bool = False,
+    strict_replay: bool = True,
 ) -> AsyncIterator[EngineVoter]:
     """Run one voter in this event loop, to replicate your own state machine.
 
@@ -562,9 +565,8 @@ async def open_engine(
     - ``append_in_loop``: append to the storage from the event loop itself, for as long as appends
       take under 5 ms. This saves a thread switch, but a hung disk then freezes the loop. The option
       affects only the storage's ``append`` method: its ``replace`` method always runs in a thread.
-    - ``strict_replay``: raise :class:`EngineStorageError` at startup, instead of only warning, if a
-      replayed command gives a different result than before. The check compares checksums of the
-      results, so it cannot cover commands that were stored by version 0.9.0 or older.
+    - ``strict_replay``: by default, startup raises :class:`EngineStorageError` if a replayed
+      command gives a different result than before. Pass False to accept the new results.
 
     Leaving the block stores a final snapshot, even after an exception or a cancellation, and waits
     up to 30 s for the storage.

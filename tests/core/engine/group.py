@@ -43,7 +43,7 @@ def replayed(records):
     """The commands that a start from ``records`` applies."""
     machine, commands = Tape(), []
     machine.apply = lambda _slot, command: commands.append(command) or b""
-    Engine(machine, records)
+    Engine(machine, records, strict_replay=False)
     return commands
 
 
@@ -99,10 +99,10 @@ class Group:
         )
         self.start(voter, machine)
 
-    def start(self, voter, machine=None):
+    def start(self, voter, machine=None, **options):
         self.machines[voter] = machine or self.machine()
         engine = self.classes.get(voter, Engine)
-        self.engines[voter] = engine(self.machines[voter], self.disks[voter])
+        self.engines[voter] = engine(self.machines[voter], self.disks[voter], **options)
         self.writes[voter], self.answers[voter] = [], {}
 
     def close(self, *voters):

@@ -90,7 +90,7 @@ def test_a_snapshot_that_raises_leaves_the_log_with_all_its_checksums():
     group.machines[1].snapshot = lambda: 1 / 0
     group.close(1)
     assert "ZeroDivisionError" in group[1].status().snapshot_error
-    assert reports(Engine(Changed(), group.disks[1]))
+    assert reports(Engine(Changed(), group.disks[1], strict_replay=False))
     group.start(1)
     assert group.read(1) == b"b"
 
@@ -120,25 +120,25 @@ def test_changed_results_are_reported_at_each_start_until_a_close():
     group = with_commands(b"a", b"b")
     slot = group[1].applied
     for machine in (Tape, Changed, Changed, Tape, Changed):
-        group.start(1, machine())
+        group.start(1, machine(), strict_replay=False)
         group.read(1)
         assert [f"in slot {slot}. " in each for each in reports(group[1])] == (
             [True] if machine is Changed else []
         )
     group.close(1)
     assert reports(group[1])
-    assert not reports(Engine(Changed(), group.disks[1], strict_replay=True))
+    assert not reports(Engine(Changed(), group.disks[1]))
 
 
 def test_a_strict_start_is_refused_until_the_old_code_was_closed():
     group = with_commands(*[b"b"] * 12)
     last = group[1].applied
-    words = f"slots {last - 11}, .* and 2 more up to {last}.*old code once.*omit strict_replay"
+    words = f"slots {last - 11}, .* and 2 more up to {last}.*old code once.*strict_replay=False"
     with pytest.raises(EngineStorageError, match=words):
-        Engine(Changed(), group.disks[1], strict_replay=True)
+        Engine(Changed(), group.disks[1])
     group.start(1)
     group.close(1)  # even before its first write
-    Engine(machine := Changed(), group.disks[1], strict_replay=True)
+    Engine(machine := Changed(), group.disks[1])
     assert machine.data == b"b" * 12
 
 
@@ -152,14 +152,17 @@ def test_only_the_class_of_an_exception_counts(error, undo):
             return super().apply(slot, command)
 
     Reworded.undo = undo
-    assert bool(reports(Engine(Reworded(), with_commands(b"!").disks[1]))) == (error is ValueError)
+    engine = Engine(Reworded(), with_commands(b"!").disks[1], strict_replay=False)
+    assert bool(reports(engine)) == (error is ValueError)
 
 
-def test_salvage_reports_changed_results(caplog):
+def test_salvage_rejects_changed_results_unless_they_are_accepted(caplog):
     records = with_commands(b"b").disks[1]
     salvage(Tape(), records)
     assert not caplog.text
-    salvage(Changed(), records)
+    with pytest.raises(EngineStorageError, match=r"the old code.*strict_replay=False"):
+        salvage(Changed(), records)
+    salvage(Changed(), records, strict_replay=False)
     assert "engine.replay.differs" in caplog.text
 
 
@@ -183,7 +186,8 @@ def test_a_voter_that_is_a_few_slots_behind_downloads_no_snapshot():
     assert not group.sent[SnapshotPart]
     group.tick(120)
     assert not group[3].status().differs_from
-    assert reports(Engine(Changed(), group.disks[3])), "slots of a catch-up have checksums too"
+    with pytest.raises(EngineStorageError):  # the slots of a catch-up have checksums too
+        Engine(Changed(), group.disks[3])
 
 
 def test_a_voter_that_catches_up_with_changed_code_is_found():
@@ -218,11 +222,12 @@ def test_an_older_release_ignores_the_new_fields_and_its_storage_opens_unchecked
     group.classes = {1: old_modules(release)["trex_paxos.engine"].Engine}
     group.start(1)
     assert group.read(1) == b"abc"
-    assert not reports(Engine(Changed(), group.disks[1], strict_replay=True))
+    assert not reports(Engine(Changed(), group.disks[1]))
     group.classes = {}
     group.start(1)
     group.settle()
-    assert reports(Engine(Changed(), group.disks[1])), "the first write adds the checksums"
+    with pytest.raises(EngineStorageError):  # the first write adds the checksums
+        Engine(Changed(), group.disks[1])
 
 
 def test_a_crash_leaves_the_last_answered_command_undecided():

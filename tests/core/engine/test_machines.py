@@ -45,14 +45,14 @@ def test_a_difference_ends_after_the_upgrade():
     group = after_a_skipped_command()
     group.tick(200)
     assert differences(group) == [(3,), (3,), (1, 2)]
-    group.start(3)
+    group.start(3, strict_replay=False)
     group.until(lambda: not any(differences(group)))
     assert group.read(3) == b"n"
 
 
 def test_a_difference_ends_under_load_too():
     group = after_a_skipped_command()
-    group.start(3)
+    group.start(3, strict_replay=False)
 
     def has_ended():
         for _ in range(20):

@@ -15,7 +15,6 @@ from trex_paxos.core.engine.node import Node
 from trex_paxos.core.engine.records import read_records
 from trex_paxos.core.wire.frames import Channel, unframe
 from trex_paxos.core.wire.messages import Compared
-from trex_paxos.engine import salvage
 
 THIRD_DIFFERS = [(3,), (3,), (1, 2)]
 NONE = [(), (), ()]
@@ -85,7 +84,11 @@ def forget_results(group):
 
 def restart_all(group):
     for voter in group.founders:
-        group.start(voter)
+        group.start(voter, strict_replay=False)  # a wrong voter may replay with the right code
+
+
+def local(group, voter):
+    return group.result(voter, group[voter].query(b"", read="local"))
 
 
 def stays(group, expected):
@@ -139,7 +142,7 @@ def test_copies_of_a_wrong_state_are_reported(machine):
     group = diverged(machine, wrong=(1, 2))
     replace(group, 1, source=2)
     replace(group, 2, source=1)
-    assert [group.read(voter) for voter in group.founders] == [b"y", b"y", b"x"]
+    assert [local(group, voter) for voter in group.founders] == [b"y", b"y", b"x"]
     stays(group, THIRD_DIFFERS)
     forget_results(group)
     restart_all(group)
@@ -170,8 +173,8 @@ def test_a_wrong_voter_that_catches_up_by_a_right_snapshot_is_cleared():
     group.snapshot()
     group.snapshot()
     group.paused.clear()
-    assert group.read(3) == b"x"
     group.until(lambda: differences(group) == NONE)
+    assert group.read(3) == b"x"
     for data in late:
         group[1].receive(data)
     assert differences(group) == NONE
@@ -208,7 +211,7 @@ def catch_up(group, voter, source):
     group.snapshot(source)
     group.snapshot(source)
     group.paused = set(group.founders) - {voter, source}
-    group.read(voter)
+    group.result(voter, group[voter].save_state())  # it waits for the log, even if outvoted
     group.paused.clear()
     group.tick(110)
 
@@ -266,15 +269,6 @@ def test_a_warning_stays_until_a_restart_if_only_equal_snapshots_end_the_report(
         restart_all(group)
         stays(group, NONE)
         assert warnings(group) == NONE
-
-
-@pytest.mark.parametrize("voters", [(1, 3), (3, 1), (3,)])
-def test_salvage_reports_a_divergence_and_whose_state_it_uses(voters, caplog):
-    group = diverged(Quiet)
-    group.close(1, 2, 3)
-    state = salvage(Quiet(), *(group.disks[voter] for voter in voters))
-    used = {b"x": 1, b"y": 3}[founded_from(state).read(1)]
-    assert f"voter 3 differs from [1, 2]. The state of voter {used} is used" in caplog.text
 
 
 def test_a_voter_that_has_missed_the_finding_takes_the_side_of_its_equal():

@@ -40,15 +40,15 @@ def test_stored_records_start(name, committed, accepted):
 
 def test_stored_checksums_keep_their_meaning():
     """The command "a" is in the snapshot of a close. "b" and one that raises follow."""
-    Engine(machine := Tape(), records("checked"), strict_replay=True)
+    Engine(machine := Tape(), records("checked"))
     assert machine.data == b"ab"
     with pytest.raises(EngineStorageError, match="other results"):
-        Engine(Changed(), records("checked"), strict_replay=True)
+        Engine(Changed(), records("checked"))
 
 
 def test_stored_marks_keep_their_meaning():
     """Voter 1 has found that it differs from voter 3."""
-    assert Engine(Tape(), records("marked")).status().differs_from == (3,)
+    assert Engine(Tape(), records("marked"), strict_replay=False).status().differs_from == (3,)
     held = read_records(records("marked")).marks.held
     assert {(mark.differs, mark.own, mark.other) for mark in held} == {(True, 1, 3)}
 

@@ -216,3 +216,31 @@ def test_salvage_needs_a_storage_that_has_run():
 def test_salvage_takes_no_path_and_no_list_of_storages(storage):
     with pytest.raises(TypeError, match=r"not their paths|a list of its records"):
         salvage(Tape(), storage)
+
+
+def test_after_slot_lifts_a_second_restore_above_the_first():
+    state = backup_of(serving())
+    first = founded_from(state)
+    first.submit(1, b"a")
+    second = Group(cluster=UUID(int=9))
+    for voter in second.founders:
+        second.disks[voter] = first_records(
+            second.cluster, voter=voter, voters=(1, 2, 3), state=state, after_slot=first[1].applied
+        )
+        second.start(voter)
+    second.submit(1, b"a")
+    assert second[1].applied > first[1].applied + (1 << 31)
+
+
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [
+        ({"after_slot": 5}, "Pass `state`"),
+        ({"after_slot": -1, "state": b"a"}, "0 or more"),
+        ({"after_slot": 1 << 53, "state": b"a"}, "at most"),
+        ({"after_slot": 5.0, "state": b"a"}, "must be an int"),
+    ],
+)
+def test_an_unusable_after_slot_is_rejected(options, words):
+    with pytest.raises((ValueError, TypeError), match=words):
+        first_records(CLUSTER, voter=1, voters=[1], **options)

@@ -21,6 +21,8 @@ DIVERGENCES = (
     "divergence has ended, with equal bytes",
     "divergence has ended, with unequal bytes",
     "start with marks",
+    "an outvoted voter rejects",
+    "no majority agrees, and all serve",
     "disk replaced",
 )
 FAULTS = (

@@ -153,7 +153,7 @@ MUTANTS = (
         "any-majority-outvotes",
         "a majority must agree",
         "trex_core/monitoring/comparison.py",
-        "if all(self._agree(a, b) and self._agree(b, a) for a, b in combinations(group, 2)):",
+        "if self.all_agree(group):",
         "if True:",
         "core/monitoring/test_comparison.py::test_voters_that_were_equal_earlier_or_differ_later_are_no_majority",
     ),

@@ -1,16 +1,19 @@
 """A world in which some founders' code changes the state wrongly, in one slot.
 
 Results show that only until all voters have stored the finding. From then on, the marks alone must
-carry it through restarts, catch-up, and changes of the voters.
+carry it through restarts, catch-up, and changes of the voters. A voter must reject requests if a
+majority shares another state, and must answer them otherwise.
 """
 
 from __future__ import annotations
 
+from collections import Counter
+from itertools import cycle
 from random import Random
 
 from tests.core.engine.simulation.careless.world import Bystander
 from tests.core.engine.simulation.host import Host
-from tests.core.engine.simulation.judge import Request
+from tests.core.engine.simulation.judge import Request, is_outvoted
 from tests.core.engine.simulation.ledger import EMPTY, Ledger
 from tests.core.engine.simulation.options import MOMENTS_PER_TICK, Options
 from tests.core.engine.simulation.world import World
@@ -66,6 +69,8 @@ class DivergedWorld(World):
         self._is_lawful = len(set(self._planned)) == 1
         self._is_stored = self._is_lawful
         """True once each voter has stored from whom it differs."""
+        self._may_reject: set[Host] = set()
+        """The hosts that were outvoted at some time, or have started with a stored finding."""
         self._change_rate = random.choice((0, 0.01, 0.02, 0.05))
 
     def new_judge(self) -> Bystander:
@@ -83,7 +88,10 @@ class DivergedWorld(World):
         """The code of a storage never changes here."""
 
     def new_engine(self, host: Host) -> Engine:
-        self.seen["start with marks"] += bool(read_records(host.disk.load()).marks.held)
+        marks = read_records(host.disk.load()).marks
+        self.seen["start with marks"] += bool(marks.held)
+        if marks.differing:
+            self._may_reject.add(host)
         return super().new_engine(host)
 
     def compare_machines(self) -> None:
@@ -103,11 +111,30 @@ class DivergedWorld(World):
         flaw = host.machine.flaw
         return tuple(each.voter for each in self._voters() if each.machine.flaw != flaw)
 
+    def _is_outvoted(self, host: Host) -> bool:
+        flaws = Counter(each.machine.flaw for each in self._voters())
+        ((flaw, count),) = flaws.most_common(1)
+        return 2 * count > flaws.total() and flaw != host.machine.flaw
+
+    def check_outvoted(self, host: Host) -> None:
+        assert host in self._may_reject, f"voter {host.voter} rejects a request without a reason"
+
+    def _check_answers(self) -> None:
+        hosts = [host for host in self._voters() for _ in range(2)]
+        requests = list(map(self._request, hosts, cycle(("query", "command"))))
+        self._wait_for_answers()
+        for host, request in zip(hosts, requests, strict=True):
+            assert is_outvoted(request) == self._is_outvoted(host), f"{host.voter}: {request}"
+            self.seen["an outvoted voter rejects"] += is_outvoted(request)
+            is_one_of_many = self._differing(host) and not any(map(self._is_outvoted, hosts))
+            self.seen["no majority agrees, and all serve"] += bool(is_one_of_many)
+
     def _has_stored(self, host: Host) -> bool:
         differing = tuple(voter for voter, _ in read_records(host.disk.durable).marks.differing)
         return bool(differing) and differing == self._differing(host)
 
     def _disturb_hosts(self) -> None:
+        self._may_reject.update(filter(self._is_outvoted, self._voters()))
         if not self._is_stored and self.now % 20 == 0:
             self._is_stored = all(map(self._has_stored, self._voters()))
         if self._is_stored:
@@ -125,12 +152,21 @@ class DivergedWorld(World):
                 return False
         return True
 
+    def _pass_periods(self, count: int) -> None:
+        for _ in range(count * PERIOD_TICKS * MOMENTS_PER_TICK):
+            self._pass_moment()
+
     def _check_rest(self) -> None:
         self._wait_for("a true report of differences", self._is_report_true)
+        if self._is_stored:
+            self._pass_periods(2)  # a voter that was just added has yet to report
+            self._check_answers()
         for host in self.hosts.values():
             host.crash(1, cuts_power=False)
-        for _ in range(3 * PERIOD_TICKS * MOMENTS_PER_TICK):
-            self._pass_moment()
+        self._wait_for("the starts", lambda: all(host.is_awake for host in self._voters()))
+        if self._is_stored:
+            self._check_answers()  # before any voter has heard from another
+        self._pass_periods(3)
         self._wait_for("a true report after a restart of all", self._is_report_true)
         self.seen[self._outcome()] += 1
 

@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from tests.core.engine.simulation.disk import Disk
-from tests.core.engine.simulation.judge import Request
+from tests.core.engine.simulation.judge import Request, is_outvoted
 from tests.core.engine.simulation.options import MOMENTS_PER_TICK
 from trex_paxos.engine import RECORD_BYTES_MAX, Engine, EngineAnswer, EngineWrite
 
@@ -170,6 +170,8 @@ class Host:
         request.answer = answer
         outcome = type(answer.error).__name__ if answer.error else "done"
         self._world.seen[f"{request.kind}: {outcome}"] += 1
+        if is_outvoted(request):
+            self._world.check_outvoted(self)
         self.judge.answered(request, self.machine.state, may_be_removed=self.may_be_removed)
 
     def _write(self, write: EngineWrite) -> Iterator[bool]:

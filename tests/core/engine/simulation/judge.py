@@ -8,6 +8,7 @@ must see a state that was the newest at some time since its call. Together, that
 from dataclasses import dataclass
 
 from tests.core.engine.simulation.ledger import FAILS, NAME_BYTES, after
+from trex_paxos.core.engine.node import OUTVOTED
 from trex_paxos.core.snapshot import decode_snapshot
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
 from trex_paxos.engine import EngineAnswer, Failed, NoQuorum, OutcomeUnknown, TooLarge
@@ -35,6 +36,11 @@ class Applied:
 def is_a(error: Exception | None, kind: type) -> bool:
     """Like ``isinstance``, but by name, since an earlier release has classes of its own."""
     return any(each.__name__ == kind.__name__ for each in type(error).__mro__)
+
+
+def is_outvoted(request: Request) -> bool:
+    """True if the engine has rejected ``request`` because a majority differs from it."""
+    return OUTVOTED in str(request.answer.error)
 
 
 class Judge:

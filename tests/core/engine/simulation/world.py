@@ -9,7 +9,7 @@ from uuid import UUID
 
 from tests.core.engine.simulation.admin import IDS, Admin
 from tests.core.engine.simulation.host import Host
-from tests.core.engine.simulation.judge import Judge, Request, is_a
+from tests.core.engine.simulation.judge import Judge, Request, is_a, is_outvoted
 from tests.core.engine.simulation.ledger import EMPTY, FAILS, NAME_BYTES, ChangedLedger, Ledger
 from tests.core.engine.simulation.network import Network
 from tests.core.engine.simulation.options import MOMENTS_PER_TICK, Options
@@ -90,7 +90,7 @@ class World:
         if not self.has_deploys or not self.options.close_share:
             return
         machine = ChangedLedger(self.options.state_bytes, undo=self.options.undo)
-        warnings = Engine(machine, host.disk.load()).status().warnings
+        warnings = Engine(machine, host.disk.load(), strict_replay=False).status().warnings
         assert not (host.has_closed and machine.slots), "a close has left commands to replay"
         reports = [each for each in warnings if each.startswith(REPLAY_DIFFERS)]
         if machine.changed and self.stores_checksums(host):
@@ -109,6 +109,10 @@ class World:
         alarms = status.differs_from, status.snapshot_error, warnings
         assert not any(alarms), f"a false alarm: {status}"
         assert sum(status.dropped.values()) == host.bad_messages, f"a wrong count: {status}"
+
+    def check_outvoted(self, host: Host) -> None:
+        """Judge that ``host`` has rejected a request because a majority differs from it."""
+        raise AssertionError(f"voter {host.voter} is outvoted, although no machine differs")
 
     def run(self) -> None:
         founders = range(1, self.options.voters + 1)
@@ -308,7 +312,8 @@ class World:
         for kind in ("query", "command"):
             requests = [self._request(host, kind) for host in self._voters()]
             self._wait_for_answers()
-            assert not any(each.answer.error for each in requests), f"in the calm: {requests}"
+            failed = [each for each in requests if each.answer.error and not is_outvoted(each)]
+            assert not failed, f"in the calm: {failed}"
 
     def _check_rest(self) -> None:
         for _ in range(2 * node.PERIOD_TICKS * MOMENTS_PER_TICK):  # the engines compare hashes

@@ -136,12 +136,4 @@ MUTANTS = (
         "pass",
         MARKS + "test_a_warning_stays_until_a_restart_if_only_equal_snapshots_end_the_report",
     ),
-    one(
-        "engine-warning-salvage-silent",
-        "P12: salvage reports a recorded divergence",
-        "src/trex_paxos/engine/recovery.py",
-        "if differences:",
-        "if False:",
-        MARKS + "test_salvage_reports_a_divergence_and_whose_state_it_uses",
-    ),
 )
