@@ -22,7 +22,7 @@ from typing import Final
 
 import anyio
 
-from trex_paxos.core.metadata.commands import Claimed, ClaimEnd, ClaimPut, Reason
+from trex_paxos.core.metadata.commands import LEASE_TTL_MS_MAX, Claimed, ClaimEnd, ClaimPut, Reason
 from trex_paxos.core.request_errors import (
     Fenced,
     NotGranted,
@@ -167,13 +167,21 @@ async def hold(
     value: str = "",
     ttl_ms: int = TTL_MS,
     deadline_s: float | None = None,
+    stop_s: float = 0.0,
 ) -> AsyncIterator[HeldClaim]:
     """Wait for the lock or election ``name``, and hold it for the block. If it is lost, the block
     is cancelled and ends with :class:`Fenced`. Raises :class:`NotGranted` at the deadline (None: no
     limit; 0: do not wait for other holders). ``kind`` is "lock" or "election". ``shared`` asks for
     a read lock, ``permits`` is the number of holders of a semaphore, and ``value`` is shown to
-    other clients."""
+    other clients.
+
+    ``stop_s`` is how long the block needs to stop its work. The lease is that much longer than
+    ``ttl_ms``, up to the longest lease, but the lock counts as lost after ``ttl_ms`` all the same.
+    """
     keeper.check_ttl(ttl_ms)
+    lease_ms = ttl_ms
+    if stop_s and ttl_ms < LEASE_TTL_MS_MAX:
+        lease_ms = round(min(ttl_ms + stop_s * 1000, LEASE_TTL_MS_MAX))
     if kind == "lock" and not value:
         value = holder_text(client, os.getpid())
     since = anyio.current_time()
@@ -189,7 +197,7 @@ async def hold(
             raise _not_granted(name, since)
         sent_s = clock_s()
         with _too_late_at(ends, name, since):  # if the lease was granted, it expires unrenewed
-            lease = (await client.grant(ttl_ms, deadline_s=call_s())).slot
+            lease = (await client.grant(lease_ms, deadline_s=call_s())).slot
         claim = 0
         patience_s, shield, is_done = RELEASE_S, True, False
         try:

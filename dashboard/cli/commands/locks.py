@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from trex_paxos.dashboard.cli.commands import Subcommand
 from trex_paxos.dashboard.cli.common import REFUSED, Call, Rows, end, if_readable, on_cluster
 from trex_paxos.dashboard.cli.hangup import outlast_hangup
 
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
-    from trex_paxos.dashboard.cli.wrapper.keeper import Hold
     from trex_paxos.voters.client import Client
     from trex_paxos.voters.client.locks import HeldClaim
     from trex_paxos.voters.client.lost_event import LostEvent
@@ -41,17 +42,19 @@ Ttl = Annotated[
         "--ttl",
         envvar="TREX_LOCK_TTL",
         min=0.1,
-        help="Seconds that others must wait if this machine fails.",
+        help="Seconds within which COMMAND gets SIGTERM if the voters are unreachable. If this "
+        "machine fails, others wait for this time plus --kill-after.",
     ),
 ]
 KillAfter = Annotated[
-    float,
+    float | None,
     typer.Option(
         "--kill-after",
         envvar="TREX_LOCK_KILL_AFTER",
         min=0,
         help="Seconds from SIGTERM to SIGKILL when COMMAND must be stopped, for example because "
-        "the lock was lost (inf: never).",
+        "the lock was lost (default: 10, or --ttl if that is less). With inf, COMMAND is never "
+        "killed, and others wait only for --ttl.",
     ),
 ]
 LeaveBackground = Annotated[
@@ -64,7 +67,25 @@ LeaveBackground = Annotated[
 ]
 
 
-@app.command()
+class RunsCommand(Subcommand):
+    """A subcommand whose arguments are a name and a command to run. Its own options end at the
+    command's first word, so that it does not take an option such as ``-h`` from the command."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
+        """Parse ``args`` as if ``--`` stood before the command."""
+        options: list[Any] = [each for each in self.params if each.param_type_name == "option"]
+        with_value = {name for each in options if not each.is_flag for name in each.opts}
+        at, has_name = 0, False
+        while at < len(args) and args[at] != "--":
+            if args[at] == "-" or not args[at].startswith("-"):
+                if has_name:
+                    return super().parse_args(ctx, [*args[:at], "--", *args[at:]])
+                has_name = True
+            at += 2 if args[at] in with_value else 1
+        return super().parse_args(ctx, args)
+
+
+@app.command(cls=RunsCommand)
 @on_cluster(deadline=None, json=False)
 def lock(
     call: Call,
@@ -72,7 +93,7 @@ def lock(
     command: Command,
     deadline: Wait = None,
     ttl: Ttl = 10.0,
-    kill_after: KillAfter = KILL_AFTER_S,
+    kill_after: KillAfter = None,
     leave_background: LeaveBackground = False,
 ) -> None:
     """Run a command while holding a distributed lock. Clients get the lock in request order.
@@ -85,20 +106,10 @@ def lock(
     terminated, and 4 if COMMAND was not started because the lock was not free in time or too few
     voters responded.
     """
-    from trex_paxos.voters.client.base import keeper_of
-    from trex_paxos.voters.client.locks import hold, holder_text
-
-    ttl_ms = round(ttl * 1000)
-    pid = os.getpid()  # a signal must go to this process, not to the keeper, which holds the lock
-
-    def hold_lock(client: Client) -> AbstractAsyncContextManager[HeldClaim]:
-        keeper, value = keeper_of(client), holder_text(client, pid)
-        return hold(client, keeper, "lock", name, value=value, ttl_ms=ttl_ms, deadline_s=deadline)
-
-    _run(call, hold_lock, name, command, kill_after, leave_background)
+    _run(call, "lock", name, None, command, deadline, ttl, kill_after, leave_background)
 
 
-@app.command()
+@app.command(cls=RunsCommand)
 @on_cluster(deadline=None, json=False)
 def elect(
     call: Call,
@@ -114,7 +125,7 @@ def elect(
     ] = None,
     deadline: Wait = None,
     ttl: Ttl = 10.0,
-    kill_after: KillAfter = KILL_AFTER_S,
+    kill_after: KillAfter = None,
     leave_background: LeaveBackground = False,
 ) -> None:
     """Join a leader election, and run a command once elected. The next candidate takes over when
@@ -124,13 +135,8 @@ def elect(
     """
     import socket
 
-    ttl_ms = round(ttl * 1000)
     shown = socket.gethostname() if value is None else value
-    _run(
-        call,
-        lambda client: client.election(name, shown, ttl_ms=ttl_ms, deadline_s=deadline),
-        name, command, kill_after, leave_background,
-    )  # fmt: skip
+    _run(call, "election", name, shown, command, deadline, ttl, kill_after, leave_background)
 
 
 @app.command()
@@ -155,16 +161,42 @@ async def locks(
 
 
 def _run(
-    call: Call, hold: Hold, name: str, command: list[str], kill_after: float, leave: bool
+    call: Call,
+    kind: str,
+    name: str,
+    value: str | None,
+    command: list[str],
+    deadline: float | None,
+    ttl: float,
+    kill_after: float | None,
+    leave_background: bool,
 ) -> None:
-    """Run ``command`` while holding a lock or an election, and exit with its exit code. ``hold``
-    takes the lock or election ``name``. ``kill_after`` is the seconds from SIGTERM to SIGKILL when
-    the command must end. With ``leave``, the release does not wait for processes that the command
-    leaves running."""
+    """Run ``command`` while holding the lock or election (``kind``) ``name``, and exit with its
+    exit code. ``value`` is shown to others; None describes this process. The other parameters are
+    the options of the same names."""
     from trex_paxos.dashboard.cli.wrapper.front import run_job
     from trex_paxos.dashboard.cli.wrapper.job import Job
+    from trex_paxos.voters.client.base import keeper_of
+    from trex_paxos.voters.client.locks import hold, holder_text
 
-    raise typer.Exit(run_job(call, Job(name, command, kill_after, leave), hold))
+    ttl_ms = round(ttl * 1000)
+    kill_after_s = min(KILL_AFTER_S, ttl) if kill_after is None else kill_after
+    pid = os.getpid()  # a signal must go to this process, not to the keeper, which holds the lock
+
+    def claim(client: Client) -> AbstractAsyncContextManager[HeldClaim]:
+        return hold(
+            client,
+            keeper_of(client),
+            kind,
+            name,
+            value=holder_text(client, pid) if value is None else value,
+            ttl_ms=ttl_ms,
+            deadline_s=deadline,
+            # Otherwise the next holder would start while the command is still shutting down.
+            stop_s=kill_after_s if math.isfinite(kill_after_s) else 0.0,
+        )
+
+    raise typer.Exit(run_job(call, Job(name, command, kill_after_s, leave_background), claim))
 
 
 lease_app = typer.Typer(

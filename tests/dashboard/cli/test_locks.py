@@ -121,6 +121,41 @@ def test_a_command_runs_while_its_lock_is_held(client):
         assert row["value"] == f"admin@{socket.gethostname()} pid {os.getpid()}"
 
 
+@pytest.mark.usefixtures("client")
+@pytest.mark.parametrize(
+    "before",
+    [
+        ("lock", "l"),
+        ("lock", "--ttl", "30", "l", "--leave-background", "--deadline=40"),
+        ("lock", "--", "l"),
+        ("elect", "l", "--value", "me"),
+    ],
+)
+def test_options_end_at_the_first_word_of_the_command(before):
+    words = ("-h", "db1", "--ttl", "0", "--", "--help")
+    ran = run(*TREX, *before, "echo", *words)
+    assert (ran.returncode, tuple(ran.stdout.split())) == (0, words), ran.stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "lease_s"),
+    [
+        (("lock", "l"), 20),
+        (("elect", "l", "--ttl", "6"), 12),
+        (("lock", "l", "--ttl", "30"), 40),
+        (("lock", "l", "--kill-after", "25"), 35),
+        (("lock", "l", "--kill-after", "inf"), 10),
+        (("lock", "l", "--kill-after", "1e308"), 86_400),
+    ],
+)
+def test_the_lease_also_covers_the_time_to_stop_the_command(client, start, words, lease_s):
+    trex = start(*TREX, *words, "--", "sh", "-c", "echo ready; read line")
+    assert trex.out.line() == "ready"
+    (claim,) = (*client.locks(), *client.elections())
+    assert client.lease_info(claim.lease).ttl_ms == lease_s * 1000
+    trex.communicate("done\n", SOON_S)
+
+
 def test_a_command_that_is_not_started_has_an_exit_code_and_a_reason(client, tmp_path):
     with client.lock("l"):
         ran = run(*LOCK, "--deadline", "0", "--", "echo", "never")

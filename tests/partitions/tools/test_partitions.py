@@ -130,6 +130,13 @@ def follow_advice(text):
     return ran
 
 
+def test_options_end_at_the_first_word_of_the_command(group):
+    command = ("sh", "-c", 'echo "$0" "$@" > words', "-h", "--count", "0")
+    words = (TREX, "partitions", "run", group.name, "--count", "1", *command)
+    group.workers.append(subprocess.Popen(words, cwd=group.folder))
+    until(lambda: group.read("words") == "-h --count 0\n")
+
+
 @pytest.mark.parametrize(("send", "number"), [(os.kill, "SIGTERM"), (os.killpg, "SIGINT")])
 def test_each_partition_has_a_command_until_a_signal_ends_all(group, send, number):
     script = f"trap 'echo term >> terms; exit 1' TERM; sleep 999 & {NOTE}; wait"

@@ -25,6 +25,9 @@ from trex_paxos.voters import (
     connect_blocking,
     do,
 )
+from trex_paxos.voters.client.base import keeper_of
+from trex_paxos.voters.client.locks import hold
+from trex_paxos.voters.driver.connection_state import clock_s
 from trex_paxos.voters.server import voter
 
 pytestmark = pytest.mark.anyio
@@ -343,6 +346,14 @@ def test_a_guard_remembers_the_newest_holder():
     with pytest.raises(Fenced, match="token 6 is out of date"):
         guard.check(6)
     assert guard.highest == 7
+
+
+async def test_the_holder_does_not_count_on_the_time_that_it_needs_to_stop(here):
+    async with client_of(here) as client:
+        block = hold(client, keeper_of(client), "lock", "l", ttl_ms=LONG_MS, stop_s=LONG_MS / 1000)
+        async with block as lock:
+            assert (await client.lease_info(lock.lease)).ttl_ms == 2 * LONG_MS
+            assert lock._lease.lost_at_s < clock_s() + LONG_MS / 1000
 
 
 @pytest.mark.parametrize("as_given", [str, lambda token: b"%d" % token])

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from trex_paxos.dashboard.cli.commands.locks import KILL_AFTER_S, Command
+from trex_paxos.dashboard.cli.commands.locks import KILL_AFTER_S, Command, RunsCommand
 from trex_paxos.dashboard.cli.common import REFUSED, USAGE, Call, end, on_cluster
 from trex_paxos.partitions.cli.groups import Group
 
@@ -99,7 +99,7 @@ Progress = Annotated[
 ]
 
 
-@app.command("run")
+@app.command("run", cls=RunsCommand)
 @on_cluster(deadline=None, json=False)
 def partitions_run(
     call: Call,

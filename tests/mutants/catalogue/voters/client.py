@@ -122,6 +122,22 @@ MUTANTS = (
         "voters/client/test_held.py::test_a_lease_is_not_held_when_its_revocation_is_sent",
     ),
     one(
+        "stop-time-not-in-the-lease",
+        "a lock stays taken while its former holder stops",
+        "voters/client/locks.py",
+        "client.grant(lease_ms,",
+        "client.grant(ttl_ms,",
+        "voters/client/test_locks.py::test_the_holder_does_not_count_on_the_time_that_it_needs_to_stop",
+    ),
+    one(
+        "stop-time-used-for-work",
+        "a holder gives up early enough to stop before its lease ends",
+        "voters/client/locks.py",
+        "keeper.keep(lease, ttl_ms, sent_s)",
+        "keeper.keep(lease, lease_ms, sent_s)",
+        "voters/client/test_locks.py::test_the_holder_does_not_count_on_the_time_that_it_needs_to_stop",
+    ),
+    one(
         "token-compared-as-text",
         "a fencing token that arrives as text is compared as a number",
         "voters/client/locks.py",
