@@ -121,12 +121,15 @@ class IfHeaders(OnceHeaders, frozen=True):
     ] = msgspec.field(default="", name="If-None-Match")
 
     @property
+    def slots(self) -> list[int]:
+        """The slots of the ETags in ``If-Match``."""
+        tags = (_SLOT.fullmatch(tag.strip()) for tag in self.match.split(","))
+        return [int(tag[1]) for tag in tags if tag]
+
+    @property
     def slot_max(self) -> int:
         """The newest slot that ``If-Match`` allows; 0 if the header names no slot."""
-        if self.match == "*":
-            return SLOT_MAX
-        tags = (_SLOT.fullmatch(tag.strip()) for tag in self.match.split(","))
-        return min(SLOT_MAX, max((int(tag[1]) for tag in tags if tag), default=0))
+        return SLOT_MAX if self.match == "*" else max(self.slots, default=0)
 
 
 class MemberFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -154,7 +154,7 @@ class WriteService:
         body = await body_of(request, route.bytes_max, BODY_S)
 
         async def send(order_of: Callable[..., orders.Order]) -> Receipt:
-            make = partial(order_of, about, headers, body)
+            make = partial(order_of, about, await self._without_future(headers, about), body)
             is_long = len(body) > LONG_BYTES
             order = await run_sync(make, limiter=self._parsing) if is_long else make()
             return await sender.send(order, caller, about.wait_s, has_key=bool(headers.once))
@@ -183,6 +183,20 @@ class WriteService:
         if receipt.status != 200:
             del told["etag"]  # the ETag would match a value that the caller has not seen
         return Response(receipt.body, receipt.status, {**PLAIN, **told}, JSON)
+
+    async def _without_future(self, headers: OnceHeaders, about: AnyWrite) -> OnceHeaders:
+        """``headers`` without the ETags of slots that the cluster has not reached, which would
+        match every value. Raises :class:`RefusedError` (412) if no ETag is left."""
+        if not isinstance(headers, IfHeaders) or not (slots := headers.slots):
+            return headers
+        reached = await self._sender.reached(max(slots), about.wait_s)
+        if past := [slot for slot in slots if slot <= reached]:
+            return msgspec.structs.replace(headers, match=f'"{max(past)}"')
+        why = (
+            f"The ETag in If-Match is after this cluster's newest slot, {reached}. Nothing was "
+            "changed. Read the value again, and use the ETag of that response"
+        )
+        raise RefusedError(412, "precondition_failed", why)
 
 
 class _OwnReader:

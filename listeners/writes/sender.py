@@ -130,6 +130,20 @@ class WriteSender:
         found = self.watch.listener.state.members.get(member_id)
         return found if found and marks_of(found) else None
 
+    async def reached(self, slot: int, wait_s: float) -> int:
+        """``slot`` if the cluster has reached it, or else the cluster's newest slot. The voters are
+        asked only if the listener cannot tell. Raises :class:`RefusedError` (503) if they do not
+        answer within ``wait_s``."""
+        driver = await self._ready(wait_s)
+        with suppress(RefusedError):
+            self.watch.check_not_diverged()  # its slots may be from another history
+            if slot <= max(self.watch.listener.applied, self.watch.written):
+                return slot
+        try:
+            return min(slot, await driver.settled_slot(wait_s))
+        except TrexError as error:
+            raise _refusal(error) from None
+
     def check(self, command: Command, caller: Grant | None) -> None:
         """Raise :class:`RefusedError` (403) for a ``caller`` that may not send ``command``, and for
         every caller while the service has no credentials to write with."""

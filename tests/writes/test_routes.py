@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import json
+from unittest.mock import AsyncMock
 
 import pytest
 
 from tests.listeners.web import listening
 from tests.writes.served import PATIENT_S, Caller, serving
 from trex_paxos.core.metadata.commands import CONFIG_VALUE_BYTES_MAX
+from trex_paxos.core.request_errors import NoQuorum
 from trex_paxos.dashboard.fmt import plain
+from trex_paxos.listeners import Listener
 from trex_paxos.listeners.http.app import application
 from trex_paxos.listeners.writes import sender
 from trex_paxos.listeners.writes.routes import TXN_BYTES_MAX
 from trex_paxos.runtime.http.server import serving as serving_app
 from trex_paxos.voters import do
+from trex_paxos.voters.driver.driver import Driver
 
 pytestmark = pytest.mark.anyio
 UNMET = (412, "precondition_failed")
@@ -77,12 +81,31 @@ async def test_if_match_holds_unless_it_was_written_after_that_slot(web, path, b
         "{}",
         '"x", "1" ,"{}"',
         "*",
-        '"9999999999999999999"',
+        '"9999999999999999999", "{}"',
     ):
         slot = (await web.put(path, body, if_match=form.format(slot))).json["slot"]
     assert (await web.delete(path, if_match=f'"{slot}"')).status == 200
     await web.put(path, body)
     assert (await web.put(path, body, if_match=f'"{slot}"')).error == UNMET, "it is another now"
+
+
+@pytest.mark.parametrize(("path", "body"), [("config/ahead", b"v"), ("members/ahead", b"{}")])
+async def test_a_slot_in_the_future_matches_nothing(web, path, body):
+    slot = (await web.put(path, body)).json["slot"]
+    for tag in (f'"{slot + 1000}"', '"9999999999999999999"', f'"{slot - 1}", "{slot + 1000}"'):
+        assert (await web.put(path, body, if_match=tag)).error == UNMET, tag
+        assert (await web.delete(path, if_match=tag)).error == UNMET, tag
+    assert (await web.put(path, body, if_match=f'"{slot}"')).status == 200, "nothing was written"
+
+
+async def test_the_voters_decide_about_a_slot_that_is_not_applied_here(web, client, monkeypatch):
+    tag = f'"{(await client.put("elsewhere", "1")).slot}"'
+    monkeypatch.setattr(Listener, "applied", 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(Driver, "settled_slot", AsyncMock(side_effect=NoQuorum("no leader")))
+        assert (await web.put("config/elsewhere", b"2", if_match=tag)).error == (503, "unavailable")
+    assert (await client.get("elsewhere")).value == "1"
+    assert (await web.put("config/elsewhere", b"2", if_match=tag)).status == 200
 
 
 async def test_of_those_with_one_tag_one_writes(web, client):

@@ -15,6 +15,14 @@ OF_ROUTES = "writes/test_routes.py::test_"
 
 MUTANTS = (
     one(
+        "http-write-future-tag",
+        "If-Match with a slot in the future matches nothing",
+        ROUTES,
+        "if slot <= reached]",
+        "]",
+        "writes/test_routes.py::test_a_slot_in_the_future_matches_nothing[config/ahead-v]",
+    ),
+    one(
         "write-of-a-page",
         "no web page writes",
         "src/trex_paxos/runtime/http/guard.py",
