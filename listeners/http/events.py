@@ -2,7 +2,7 @@
 
 An event's id is its slot, which a client uses to resume. Every stream begins with an id. Recent
 changes come from memory, and older ones from the listener's store. While nothing is changing,
-heartbeats advance the client's last event id.
+heartbeats advance the client's last event id, and say how old the listener's data may be.
 
 The client receives the whole state in one ``reset`` event, and continues from there, in three
 cases: neither memory nor the store has the changes, the listener jumps to a snapshot, or the client
@@ -21,6 +21,7 @@ from trex_paxos.core.metadata.commands import Change, Row, RowKind
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.changes import CompactedError, Lagged, Reset, SlotChanges, Subscription
 from trex_paxos.listeners.http import responses
+from trex_paxos.listeners.http.age import own_age
 from trex_paxos.listeners.http.history import NotStoredError, StoredChanges
 from trex_paxos.listeners.http.parameters import Since
 from trex_paxos.listeners.http.watch import LOOKED_MAX, Watch
@@ -118,7 +119,8 @@ async def _following(
                         wanted, sent_s + HEARTBEAT_S - anyio.current_time()
                     ):
                         continue
-                    parts = iter((b": heartbeat\nid: %d\n\n" % changes.slot,))
+                    age = own_age(listener).encode()  # browsers ignore this field
+                    parts = iter((b": heartbeat\nid: %d\nage: %s\n\n" % (changes.slot, age),))
         for part in parts:
             held += part
             if len(held) >= responses.PIECE_BYTES:

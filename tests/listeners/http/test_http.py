@@ -31,6 +31,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.listeners import DeadlineError, open_listener
 from trex_paxos.listeners.http import application, events, responses, watch
+from trex_paxos.listeners.listener import replica_of
 from trex_paxos.runtime.http import server
 
 pytestmark = pytest.mark.anyio
@@ -464,6 +465,10 @@ async def test_a_heartbeat_moves_the_place_to_resume_from(here, monkeypatch):
         while (block := await stream.block())["id"] != str(slot):
             assert "data" not in block
         assert block[""] == "heartbeat"
+        monkeypatch.setattr(replica_of(here.listener), "age_ms", lambda: 12_500)
+        async with asyncio.timeout(DEADLINE_S):
+            while (await stream.block())["age"] != "12.500":
+                pass
 
 
 async def test_a_change_of_many_keys_is_one_event(here):

@@ -5,6 +5,7 @@ What etcd calls a revision is the slot of a write.
 
 from __future__ import annotations
 
+import time
 from collections.abc import AsyncGenerator, Iterable
 from itertools import groupby
 from typing import Final
@@ -18,6 +19,7 @@ from trex_paxos.runtime.deliveries import Progress, SlotChanges
 from trex_paxos.voters.client.watch.exchange import PortExchange, PortFailure, error_of
 from trex_paxos.voters.client.watch.position import (
     ANOTHER_CLUSTER,
+    Freshness,
     News,
     RowCopy,
     WatchPosition,
@@ -27,6 +29,9 @@ from trex_paxos.voters.client.watch.position import (
 SILENCE_S: Final = 20.0
 """After this many seconds without a byte the port counts as dead. A live port reports progress
 within 10 s."""
+QUIET_S: Final = 20.0
+"""An etcd port does not report the age of its data. After this many seconds without a new
+revision, it may be cut off from the voters."""
 PAGE_KEYS: Final = 1000
 """Number of keys that one request reads."""
 
@@ -104,21 +109,32 @@ def shows_all(prefix: str, kind: str | None) -> bool:
     return kind == "config" and not any(each.startswith(prefix) for each in HIDDEN)
 
 
-async def etcd_news(
-    port: PortExchange, position: WatchPosition, prefix: str, first_slot: int
-) -> AsyncGenerator[News | int | None]:
-    """Yield what a listener's etcd port sends after ``position``: changes, progress, or the whole
-    state. None is yielded once, when the port has begun to follow. If the port no longer has the
-    next changes, the last item is the first slot that the port has. Pass that slot as
-    ``first_slot`` on the next connection, which then begins with the whole state."""
+def _keys_with(prefix: str) -> dict[str, object]:
     start = prefix.encode()  # UTF-8 never has the byte 255
-    keys: dict[str, object] = {
+    return {
         "key": start or b"\0",
         "range_end": start[:-1] + bytes([start[-1] + 1]) if start else b"\0",
     }
-    header = (await _range(port, {**keys, "limit": 1, "keys_only": True})).header
+
+
+async def etcd_header(port: PortExchange, position: WatchPosition, prefix: str) -> _SentHeader:
+    """The cluster and the newest revision of an etcd port. Raises :class:`ConfigError` if
+    ``position`` is in another cluster."""
+    header = (await _range(port, {**_keys_with(prefix), "limit": 1, "keys_only": True})).header
     if position.etcd_cluster not in (None, header.cluster_id):
         raise ConfigError(ANOTHER_CLUSTER)
+    return header
+
+
+async def etcd_news(
+    port: PortExchange, position: WatchPosition, prefix: str, first_slot: int
+) -> AsyncGenerator[News | Freshness | int | None]:
+    """Yield what a listener's etcd port sends after ``position``: changes, progress, or the whole
+    state. None is yielded once, when the port has begun to follow. If the port no longer has the
+    next changes, the last item is the first slot that the port has. Pass that slot as
+    ``first_slot`` on the next connection, which then begins with the whole state. A
+    :class:`Freshness` means that the port's data may be old."""
+    keys, header = _keys_with(prefix), await etcd_header(port, position, prefix)
     since, position.etcd_cluster = header.revision, header.cluster_id
     position.heard = max(position.heard, since, 1)
     port.silence_s = SILENCE_S
@@ -127,6 +143,7 @@ async def etcd_news(
     # A watch from beyond the newest revision would report no progress, and seem dead.
     wanted = {"start_revision": min(since, position.slot) + 1, "prev_kv": True}
     await port.begin("/v3/watch", {"create_request": {**keys, **wanted, "progress_notify": True}})
+    revision, quiet_from_s = since, time.monotonic()
     while True:
         line = line_in(await port.line())
         if (response := line.result) is None:
@@ -143,6 +160,11 @@ async def etcd_news(
             yield Progress(response.header.revision)
         for slot, events in groupby(response.events, lambda each: each.kv.mod_revision):
             yield SlotChanges(slot, _changes(events, prefix))
+        if response.header.revision > revision:
+            revision, quiet_from_s = response.header.revision, time.monotonic()
+        elif time.monotonic() - quiet_from_s >= QUIET_S:
+            yield Freshness(position.slot, is_confirmed=True)  # the cluster may just be idle
+            quiet_from_s = time.monotonic()
 
 
 def _changes(events: Iterable[_SentKeyEvent], prefix: str) -> tuple[Change, ...]:

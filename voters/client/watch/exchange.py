@@ -52,7 +52,7 @@ def error_of(status: int, failure: PortFailure, address: PortAddress) -> Excepti
     why = failure.message[:500]
     if status in (408, 429) or status >= 500 or why.endswith(_COMPACTED):
         return NotNowError(why or f"HTTP status {status}")
-    if failure.error == "forbidden":
+    if failure.error == "forbidden" and address.is_tls:  # else no certificate was presented
         advice = "`trex cert issue` makes a new certificate"
         return Unauthorized(f"{address.text} refuses your certificate: {why}. {advice}")
     if why.endswith("permission denied"):

@@ -7,8 +7,9 @@ import itertools
 import logging
 import random
 import ssl
+from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import aclosing
+from contextlib import aclosing, closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
@@ -30,8 +31,8 @@ from trex_paxos.voters.client.watch.exchange import (
     error_of,
     failure_in,
 )
-from trex_paxos.voters.client.watch.http_port import http_news
-from trex_paxos.voters.client.watch.position import News, WatchPosition, WholeState
+from trex_paxos.voters.client.watch.http_port import http_freshness, http_news
+from trex_paxos.voters.client.watch.position import Freshness, News, WatchPosition, WholeState
 
 LOG: Final = logging.getLogger("trex.client")
 AHEAD_LOG: Final = logging.getLogger("trex.client.watch")
@@ -40,6 +41,8 @@ OUTAGE_S: Final = 60.0
 deadline."""
 ANSWER_S: Final = 12.0
 """The longest wait for one answer of a port that does not follow yet, in seconds."""
+COMPARE_S: Final = 5.0
+"""How long the watch waits for the other ports to say how new their data is, in seconds."""
 STEADY_S: Final = 1.0
 """A connection without news counts as having worked if it lasted this many seconds, and did not
 fall silent."""
@@ -61,6 +64,14 @@ class WatchQuestion(NamedTuple):
     progress: bool
     deadline_s: float
     outage_s: float
+
+
+class _NewerElsewhereError(NotNowError):
+    """The port at ``address`` has newer data than the one that is followed."""
+
+    def __init__(self, address: PortAddress) -> None:
+        super().__init__(f"{address.text} has newer data")
+        self.address: Final = address
 
 
 class PortFollower:
@@ -92,13 +103,18 @@ class PortFollower:
         addresses, patience_s = question.addresses, question.deadline_s
         until_s, pause_s = now_s() + patience_s, PAUSE_S_MIN
         failures: dict[PortAddress, Exception] = {}
-        for turn, address in enumerate(itertools.cycle(addresses), 1):
+        order = deque(addresses)
+        for turn in itertools.count(1):
+            address = order[0]
+            order.rotate(-1)
             answer_s = min(ANSWER_S, patience_s / len(addresses))
             try:
                 first_slot = await self._follow(address, answer_s, 0, began, deliver)
                 await self._follow(address, answer_s, first_slot, began, deliver)
             except (OSError, NotNowError, ConfigError) as error:
                 failure = in_plain_words(error, address)
+                if isinstance(error, _NewerElsewhereError):
+                    order.rotate(-order.index(error.address))
             else:
                 failure = NotNowError("it no longer has the next changes")
             if self._has_worked(failure, now_s()):
@@ -165,6 +181,8 @@ class PortFollower:
                         began()
                     elif isinstance(news, int):
                         first_slot = news
+                    elif isinstance(news, Freshness):
+                        await self._leave_for_newer(address, news)
                     else:
                         if isinstance(news, WholeState):
                             self._settle(address, is_etcd)
@@ -190,6 +208,31 @@ class PortFollower:
             port.close()
         return first_slot
 
+    async def _leave_for_newer(self, address: PortAddress, own: Freshness) -> None:
+        """Raise :class:`_NewerElsewhereError` if another port has newer data than the one at
+        ``address``, whose freshness is ``own``. Otherwise the watch stays, so that it keeps its
+        connection while the voters are down."""
+        others = [each for each in self._question.addresses if each != address]
+        found = await asyncio.gather(*map(self._freshness_at, others))
+        if (newest := max(found, default=own)) > own:
+            raise _NewerElsewhereError(others[found.index(newest)])
+
+    async def _freshness_at(self, address: PortAddress) -> Freshness:
+        """How new the data at ``address`` is; the lowest value if it cannot serve the watch."""
+        prefix = self._question.prefix
+        with suppress(OSError, NotNowError, ConfigError, Unauthorized, ValueError, RecursionError):
+            self._check_reach(address)
+            async with time_limit(COMPARE_S):
+                streams = await self._dialer.connect(address)
+                with closing(PortExchange(address, streams, COMPARE_S)) as port:
+                    is_etcd = await _is_etcd(port)
+                    self._check_rows(is_etcd)
+                    if not is_etcd:
+                        return await http_freshness(port, prefix)
+                    header = await etcd_port.etcd_header(port, self.position, prefix)
+                    return Freshness(header.revision, is_confirmed=False)
+        return Freshness(0, is_confirmed=False)
+
     def _warn_if_ahead(self, address: PortAddress) -> None:
         """Log once if the watch begins after the newest slot that a port has named."""
         since, heard = self._question.since or 0, self.position.heard
@@ -208,11 +251,19 @@ class PortFollower:
 
     def _news(
         self, port: PortExchange, is_etcd: bool, first_slot: int
-    ) -> AsyncGenerator[News | int | None]:
+    ) -> AsyncGenerator[News | Freshness | int | None]:
         """The changes, progress or whole states that ``port`` sends. None means that the port has
         begun to follow. A number is the first slot of an etcd port that has lost the next changes:
-        pass that number as ``first_slot`` next time. Raises :class:`ConfigError` if the port would
-        show other rows than the earlier ports, which would be a gap."""
+        pass that number as ``first_slot`` next time. A :class:`Freshness` means that the port's
+        data may be old."""
+        self._check_rows(is_etcd)
+        if is_etcd:
+            return etcd_port.etcd_news(port, self.position, self._question.prefix, first_slot)
+        return http_news(port, self.position, self._question.prefix, self._kind)
+
+    def _check_rows(self, is_etcd: bool) -> None:
+        """Raise :class:`ConfigError` if this kind of port would show other rows than the earlier
+        ports, which would be a gap."""
         prefix, kind = self._question.prefix, self._kind
         if is_etcd and (why := etcd_port.why_not_shown(prefix, kind)):
             raise ConfigError(why)
@@ -222,9 +273,6 @@ class PortFollower:
                 "does not. To use both in one watch, set the kind to config, and use a prefix "
                 "that excludes the cluster's own keys"
             )
-        if is_etcd:
-            return etcd_port.etcd_news(port, self.position, prefix, first_slot)
-        return http_news(port, self.position, prefix, kind)
 
     def _settle(self, address: PortAddress, is_etcd: bool) -> None:
         """Record the listener's port that now serves the watch. If the first such port is an etcd

@@ -22,10 +22,17 @@ from trex_paxos.core.metadata.commands import (
     entry_of,
     with_node,
 )
+from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.deliveries import Progress, SlotChanges
 from trex_paxos.voters.client.watch.exchange import PortExchange
-from trex_paxos.voters.client.watch.position import ANOTHER_CLUSTER, News, WatchPosition, WholeState
+from trex_paxos.voters.client.watch.position import (
+    ANOTHER_CLUSTER,
+    Freshness,
+    News,
+    WatchPosition,
+    WholeState,
+)
 
 SILENCE_S: Final = 35.0
 """After this many seconds without a byte the port counts as dead. A live port sends a heartbeat
@@ -124,15 +131,27 @@ def _whole(data: bytes) -> WholeState:
     return WholeState(event.slot, rows, event.slot + 1)
 
 
-async def http_news(
-    port: PortExchange, position: WatchPosition, prefix: str, kind: str | None
-) -> AsyncGenerator[News | None]:
-    """Yield what a listener's HTTP port sends after ``position``: changes, progress, or the whole
-    state. None is yielded once, when the port has begun to follow."""
-    # An event stream begins before the listener is ready. This request for an empty list waits
-    # until the listener is ready.
+def _is_recent(age: bytes) -> bool:
+    return age != b"unconfirmed" and float(age) * 1000 <= OLD_MS
+
+
+async def http_freshness(port: PortExchange, prefix: str) -> Freshness:
+    """Wait until the listener of an HTTP port is ready, by requesting an empty list under
+    ``prefix``, and return how new its data is."""
     await port.begin("/v1/config?" + urlencode({"prefix": f"{prefix}\U0010ffff\U0010ffff"}))
     await port.body()
+    headers = port.answer_headers
+    is_recent = _is_recent(headers.get(b"x-trex-age", b"unconfirmed"))
+    return Freshness(int(headers.get(b"x-trex-slot", 0)), is_recent)
+
+
+async def http_news(
+    port: PortExchange, position: WatchPosition, prefix: str, kind: str | None
+) -> AsyncGenerator[News | Freshness | None]:
+    """Yield what a listener's HTTP port sends after ``position``: changes, progress, or the whole
+    state. None is yielded once, when the port has begun to follow. A :class:`Freshness` means that
+    the port's data is old."""
+    await http_freshness(port, prefix)  # an event stream would begin before the listener is ready
     since = position.slot
     query = {"since": since, "prefix": prefix} | ({"kind": kind} if kind else {})
     await port.begin("/v1/changes?" + urlencode(query))
@@ -154,6 +173,10 @@ async def http_news(
                 yield None
         elif fields.get(b"") == b"heartbeat":
             yield Progress(int(fields.get(b"id", b"")))
+            if not _is_recent(fields.get(b"age", b"0")):
+                yield Freshness(position.slot, is_confirmed=False)
+        elif b"" in fields:  # any other comment says that the listener is waiting for the voters
+            yield Freshness(position.slot, is_confirmed=False)
 
 
 async def _event(port: PortExchange) -> dict[bytes, bytes]:

@@ -31,6 +31,14 @@ class WholeState(NamedTuple):
     first_slot: int
 
 
+class Freshness(NamedTuple):
+    """How new a port's data is: its ``slot``, and whether the voters have confirmed it recently. A
+    greater value is newer."""
+
+    slot: int
+    is_confirmed: bool
+
+
 News: TypeAlias = WholeState | SlotChanges | Progress
 """What a port sends."""
 
