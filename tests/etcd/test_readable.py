@@ -14,7 +14,7 @@ from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.etcd.api import gate
 from trex_paxos.etcd.rpc import Code, RpcCaller, RpcError
-from trex_paxos.etcd.store.readable import readable_by
+from trex_paxos.etcd.store.readable import is_hidden, readable_by
 from trex_paxos.etcd.watch import batches, streams
 from trex_paxos.etcd.wire.messages import METHODS, PROBES, Unserved
 from trex_paxos.runtime.cluster_file import read_cluster
@@ -79,6 +79,21 @@ async def test_a_named_key_is_refused_whether_it_exists_or_not(here):
         assert keys_of(await here.call("Range", APP, key=key, revision=old)) == (key,)
 
 
+async def test_a_range_or_watch_with_no_readable_part_is_refused(here):
+    await fill(here)
+    async with here.stream("Watch", APP) as stream:
+        for key, end in ((b"secret", b"secreu"), (b"app0", b"pub/"), (b"\xff", b"\0")):
+            span = {"key": key, "range_end": end}
+            for more in ({}, {"serializable": True}, {"count_only": True}):
+                assert await refusal(here.call("Range", APP, **span, **more)) == DENIED
+            assert await refusal(here.call("Txn", APP, failure=[{"request_range": span}])) == DENIED
+            stream.ask(create_request=span)
+            answer = await stream.answer()
+            assert (answer.canceled, answer.cancel_reason) == (True, streams.DENIED)
+    for key, end in ((b"app/x", b"app/y"), (b"app/a", b"app/a")):  # readable, but without keys
+        assert keys_of(await here.call("Range", APP, key=key, range_end=end)) == ()
+
+
 async def test_a_range_is_answered_as_if_the_other_keys_did_not_exist(here):
     rng = random.Random(1)
     for key in rng.choices(SEEN + HIDDEN, k=20) + list(SEEN + HIDDEN):
@@ -97,6 +112,8 @@ async def test_a_range_is_answered_as_if_the_other_keys_did_not_exist(here):
         }
         for _ in range(500)
     ]
+    readable = readable_by(LOOK)
+    requests = [it for it in requests if not is_hidden(readable, it["key"], it["range_end"])]
     cut = [headless(await here.call("Range", LOOK, **each)) for each in requests]
     assert {each.count for each in cut} == set(range(len(SEEN) + 1))
     for key in HIDDEN:
@@ -301,7 +318,10 @@ async def test_the_limit_of_the_endpoints_credentials_holds_for_all_callers(here
             (Grant("some", "reader", (), ("pub/a", "secret")), (b"pub/a",)),
             (Grant("none", "reader", (), ("secret",)), ()),
         ):
-            assert keys_of(await its.call("Range", grant, **ALL)) == keys
+            if keys:
+                assert keys_of(await its.call("Range", grant, **ALL)) == keys
+            else:
+                assert await refusal(its.call("Range", grant, **ALL)) == DENIED
             assert await refusal(its.call("Range", grant, key=b"secret")) == DENIED
             found = await its.call("LeaseTimeToLive", grant, ID=lease, keys=True)
             assert tuple(found.keys) == keys

@@ -17,7 +17,7 @@ from trex_paxos.etcd.rpc import AtOnce, Code, Handlers, Proto, RpcCaller, RpcErr
 from trex_paxos.etcd.store import answers, errors, requests
 from trex_paxos.etcd.store.keyspace import Keyspace
 from trex_paxos.etcd.store.ranges import Parts, field_start, joined
-from trex_paxos.etcd.store.readable import check_key, check_txn
+from trex_paxos.etcd.store.readable import check_key, check_range, check_txn
 from trex_paxos.etcd.store.slices import Sliced
 from trex_paxos.etcd.wire import messages
 
@@ -55,8 +55,7 @@ class _KvService:
 
     async def range(self, request: Proto, caller: RpcCaller) -> bytes:
         read, keyspace = requests.read_of(request), self._keyspace
-        if not request.range_end:
-            check_key(caller.readable, request.key)
+        check_range(caller.readable, request)
         if len(request.ListFields()) > 1 + request.serializable:
             return await self._read(request, read, [request], caller)
         state = await (keyspace.serializable() if request.serializable else keyspace.linearizable())

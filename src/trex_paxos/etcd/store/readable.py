@@ -1,7 +1,8 @@
 """Limits on reading, in etcd's terms: keys are bytes, and two certificates may apply.
 
 A key that a request names must be readable, whether it exists or not. A range is cut to the
-readable parts. A comparison is never cut, because the result would then be wrong.
+readable parts, and must have one. A comparison is never cut, because the result would then be
+wrong.
 """
 
 from __future__ import annotations
@@ -49,14 +50,26 @@ def parts_of(readable: Readable, key: bytes, end: bytes) -> list[tuple[bytes, by
     return parts
 
 
+def is_hidden(readable: Readable, key: bytes, end: bytes) -> bool:
+    """True if the range from ``key`` up to ``end`` could have keys, but no readable ones. An empty
+    ``end`` stands for the single key."""
+    is_empty = end not in (b"", TO_LAST) and key >= end
+    return not (is_empty or parts_of(readable, key, end))
+
+
+def check_range(readable: Readable, read: Proto) -> None:
+    """Raise "permission denied" if ``read`` asks only for keys that are not ``readable``."""
+    if readable is not None and is_hidden(readable, read.key, read.range_end):
+        raise denied()
+
+
 def check_txn(readable: Readable, txn: KvTxn, reads: list[Proto]) -> None:
     """Raise "permission denied" if any branch of ``txn`` compares what is not readable, or if one
-    of the ``reads`` names such a key."""
+    of the ``reads`` has no readable part."""
     if readable is None:
         return
     for read in reads:
-        if not read.range_end:
-            check_key(readable, read.key)
+        check_range(readable, read)
     nested = [each for layer in layers_of(txn) for each in layer if isinstance(each, KvTxn)]
     for key, end in {(its.key, its.end) for each in (txn, *nested) for its in each.compare}:
         if parts_of(readable, key, end) != [(key, end)]:

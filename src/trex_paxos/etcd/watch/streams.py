@@ -8,7 +8,7 @@ from typing import Final
 
 from trex_paxos.core.metadata.kv.commands import TO_LAST
 from trex_paxos.etcd.rpc import Handlers, Proto, RpcCaller, RpcStream
-from trex_paxos.etcd.store.readable import is_readable
+from trex_paxos.etcd.store.readable import is_hidden
 from trex_paxos.etcd.watch.batches import WatchView
 from trex_paxos.etcd.watch.hub import RangeWatcher, Receiver, WatchHub
 from trex_paxos.etcd.watch.index import RangeIndex
@@ -154,7 +154,7 @@ class _WatchStream(Receiver):
         return following is not None and following.revision < history.oldest
 
     def _why_refused(self, key: bytes, end: bytes, number: int) -> str:
-        if not end and not is_readable(self._readable, key):
+        if is_hidden(self._readable, key, end):
             return DENIED
         if end not in (b"", TO_LAST) and key >= end:
             return EMPTY_RANGE
