@@ -170,7 +170,6 @@ KNOWN = {
     "listeners/http/queries.py": None,  # what its own listener answers
     "listeners/children/callers.py": None,  # a certificate that TLS has verified
     "listeners/children/launcher.py": None,  # what its own listener gives it
-    "listeners/children/overlap.py": None,  # the bundles that the operator and an admin have named
     "src/trex_paxos/runtime/credentials.py": None,  # the operator's own certificate
     "trex_core/monitoring/vitals.py": None,  # lines that its own voter or listener writes
     "dashboard/admin/authority.py": None,  # files of the operator's own, read by access.holder_of

@@ -36,14 +36,13 @@ from trex_paxos.listeners.children.etcd_launcher import (
 )
 from trex_paxos.listeners.children.last_state import StateSender
 from trex_paxos.listeners.children.launcher import LOG, HttpSetup, keep_running, service
-from trex_paxos.listeners.children.overlap import Overlap
 from trex_paxos.listeners.listener import (
     Listener,
     replica_of,
+    report_client_ca,
     report_etcd,
     report_expiry,
     report_http,
-    report_overlap,
     report_plain,
 )
 from trex_paxos.node.listener.ring_vitals import RingFigures
@@ -92,7 +91,7 @@ class Ports:
             check_is_protected(ports[0], "--http-write", "--http-token, --users")
         if etcd and not users:
             check_is_protected(ports[1], "--etcd", "--users")
-        self._unlimited_ca = None if users else client_ca
+        self._has_unlimited_ca = bool(client_ca and not users)
         self._service: Supervisor | None = None
         self._endpoint: EtcdChild | None = None
         self._serves_here = bool(etcd) and not has_store
@@ -136,9 +135,8 @@ class Ports:
 
         if self._is_plain:
             report_plain(listener)
-        if self._unlimited_ca:
-            overlap = Overlap(self._unlimited_ca, replica_of(listener).access.outside_rules)
-            report_overlap(listener, overlap.check)
+        if self._has_unlimited_ca:
+            report_client_ca(listener)
         async with anyio.create_task_group() as tasks:
             if self._endpoint and self._serves_here:
                 start("--etcd", partial(serve_here, self._endpoint))

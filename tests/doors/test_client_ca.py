@@ -5,26 +5,16 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from tests.command import Ran, trex_user
+from tests.command import Ran
 from tests.doors.sites import HOST, context_of
 from tests.etcd.processes import SOON_S, cluster, event, ports  # noqa: F401
 from tests.outside import authority
 from tests.waiting import until
 from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.listeners.children.overlap import may_overlap
 
 ROOT = authority("root")
-UPPER = authority("upper", ROOT)
-LOWER = authority("lower", UPPER)
 WEB = ("--match", "*.web.example.com", "--role", "writer", "--prefix", "web/{name}/")
-
-
-def test_which_authorities_overlap():
-    for of_option, of_rule in ((ROOT, ROOT), (ROOT, UPPER), (UPPER, ROOT), (LOWER, ROOT)):
-        assert may_overlap([of_option.der], [of_rule.der])
-    assert not may_overlap([authority("other").der], [ROOT.der])
-    assert not may_overlap([authority("sibling", ROOT).der], [UPPER.der])
 
 
 class Port:
@@ -70,7 +60,6 @@ class Port:
 @pytest.fixture
 def port(cluster, ports, monkeypatch):  # noqa: F811
     monkeypatch.setenv("TREX_DEADLINE", str(SOON_S))
-    monkeypatch.setattr("trex_paxos.dashboard.cli.commands.overlaps.REPORTED_S", SOON_S)
     cluster.start_voters()
     made = Port(cluster, ports[0])
     made.restart(f"--client-ca={made.ca}")
@@ -79,21 +68,12 @@ def port(cluster, ports, monkeypatch):  # noqa: F811
 
 
 @pytest.mark.e2e
-def test_an_overlap_keeps_its_rights_and_is_reported_until_it_is_cured(port, tmp_path):
+def test_a_rule_limits_its_holders_until_it_is_removed(port):
     trust = ("cert", "trust", "fleet", "--ca", port.ca, *WEB)
-    until(lambda: "add --users" in port.trex(*trust).err)
-    assert event(port.listener, "listener.rule.overridden")["rule"] == "fleet"
-    until(lambda: "add --users" in port.trex("doctor", "--json").out)
-    assert port.writes_of_a7() == [200, 200]
-    until(lambda: port.trex(*trust) and "'one'" in port.trex(*trust[:3], "--remove").err)
     assert port.trex(*trust).code == 0
-
-    users = tmp_path / "users.json"
-    trex_user(users, "add a7 --role writer --prefix web/a7/")
-    for cure in ((), (f"--client-ca={port.ca}", f"--users={users}")):
-        port.restart(*cure)
-        assert port.writes_of_a7() == [200, 403]
-        until(lambda: "--client-ca" not in port.trex(*trust).err)
+    until(lambda: port.writes_of_a7() == [200, 403])
+    until(lambda: port.trex(*trust) and "'one'" in port.trex(*trust[:3], "--remove").err)
+    until(lambda: port.writes_of_a7() == [200, 200])
 
 
 @pytest.mark.e2e

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import errno
 import ipaddress
+import itertools
 import os
 import ssl
 import time
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -16,8 +18,10 @@ from cryptography import x509
 
 from tests.command import trex_user
 from tests.company import Issued, replaced
+from tests.outside import authority, rule_for
 from tests.runtime.secured import OLD, client, logged, tls_of
 from tests.voters.archive.scenes import CONFIG
+from trex_paxos.core.access.outside import OutsideRules, RuleKeys, rule_text
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.runtime import tls_chains
@@ -253,3 +257,27 @@ def test_trex_user_says_why_it_cannot_replace_a_mount(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "replace", busy)
     ran = trex_user(tmp_path / "users", "remove ann")
     assert (ran.exit_code, "Mount its folder" in ran.stderr) == (1, True)
+
+
+def test_a_rule_limits_a_certificate_that_client_ca_also_accepts(tmp_path):
+    root = authority("root")
+    upper = authority("upper", root)
+    lower, cluster = authority("lower", upper), CONFIG.cluster_id_bytes
+    numbers = itertools.count()
+
+    def rights(name, *bundle, of_cluster=cluster):
+        port = Port(tmp_path, *bundle)
+        rule = rule_for(of_cluster, "*.web.example.com", root, prefixes=("web/",))
+        rules = OutsideRules(RuleKeys({"fleet": rule_text(rule)}), cluster)
+        port.guard = replace(port.guard, ruled=port.tls.admit_by(lambda: rules))
+        folder = lower.issue(name).write(tmp_path / str(next(numbers)), root.pem)
+        port.client = client()
+        port.client.load_cert_chain(folder / "node.pem", folder / "node.key")
+        grant = port.guard.admit(Presented(port.connect(), None, None)).grant
+        return grant.role, grant.prefixes
+
+    for bundle in ((root,), (upper,), (lower, upper), (lower, upper, root)):
+        assert rights("a.web.example.com", *bundle) == ("writer", ("web/",))
+        assert rights("other.example.com", *bundle) == ("admin", ())
+    with pytest.raises(RefusedError, match="has been disabled"):
+        rights("a.web.example.com", root, of_cluster=b"restored from it")

@@ -21,7 +21,6 @@ from tests.voters.archive.scenes import CONFIG
 from tests.waiting import SOON_S, until
 from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.listeners.children.overlap import Overlap
 from trex_paxos.runtime.aio import disk_calls
 from trex_paxos.runtime.aio.disk_calls import DiskPoll, StalledError, ask_disk, stalled_paths
 from trex_paxos.runtime.credentials import Credentials
@@ -119,10 +118,10 @@ def test_users_on_a_hung_disk_admit_nobody(tmp_path):
 def test_a_port_keeps_its_certificate_but_no_authority_of_a_hung_disk(tmp_path):
     replaced(tmp_path / "ca", Issued("root").pem)
     tls = tls_of(Issued("server").write(tmp_path / "server.pem"), tmp_path / "ca")
-    overlap, before = Overlap(tmp_path / "ca", lambda: None), tls.context
+    before = tls.context
     with hanging(tmp_path):
         tls.refresh()
-        assert tls.context is before and not tls.authorities.trusted() and not overlap.check()
+        assert tls.context is before and not tls.authorities.trusted()
     tls.refresh()
     assert tls.context is not before and tls.authorities.trusted()
 

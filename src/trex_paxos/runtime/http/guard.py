@@ -46,7 +46,7 @@ from trex_paxos.runtime.http.credentials import Tokens
 from trex_paxos.runtime.http.errors import RefusedError, not_caught_up
 from trex_paxos.runtime.http.logins import CHALLENGE, Logins, name_of
 from trex_paxos.runtime.http.refusals import BY_RULE, RefusalLog
-from trex_paxos.runtime.http.ruled_callers import RuledCallers, names_by_tls
+from trex_paxos.runtime.http.ruled_callers import RuledCallers, names_by_tls, with_issuers
 
 AGAIN_S: Final = 0.5
 """Seconds between two checks of a request that is open."""
@@ -279,7 +279,7 @@ class Guard:
 
     def _by_rule(self, session: ssl.SSLObject) -> Grant | None:
         """The rights that a rule gives to the caller. None for a certificate of the cluster, and
-        for one of ``--client-ca``, which keeps the rights that the port's operator has chosen.
+        for one of ``--client-ca`` if no rule matches it, or if ``--users`` sets its rights.
         Raises :class:`RefusedError` if no rule admits the caller, or its name is shut out."""
         if self.ruled is None:
             return None
@@ -295,10 +295,12 @@ class Guard:
             return None
         if why := rules.why_shut_out(certificate.names):
             raise RefusedError(403, "forbidden", why, {"connection": "close"})
-        if self.authorities is not None:
-            is_of_rule = vouched_until_s(certificate.chain, rules.authorities) > 0
-            if self.authorities.until_s(session) or not is_of_rule:
+        if self.authorities is not None and self.authorities.until_s(session):
+            certificate = with_issuers(certificate, self.authorities.trusted())
+            if self.users is not None or not self.ruled.has_rule_for(certificate):
                 return None
+        elif self.authorities and not vouched_until_s(certificate.chain, rules.authorities):
+            return None
         if self.revoked() is None:  # a stored rule may have been removed since
             raise not_caught_up()
         holder = self.ruled.holder_for(certificate)

@@ -1,10 +1,9 @@
 """Identifies a caller at a listener's port whose certificate comes from an external certificate
 authority (CA), by applying the cluster's trust rules (``core.access.outside``).
 
-A port can also trust an external CA through ``--client-ca``, and the two mechanisms are kept
-separate. A certificate from a CA in ``--client-ca`` may get all the permissions with which the
-listener forwards writes. So a CA that a trust rule names is never treated as if it were in
-``--client-ca``.
+A port can also trust an external CA through ``--client-ca``, whose certificates may get all the
+permissions with which the listener forwards writes. So a CA that a trust rule names is never
+treated as if it were in ``--client-ca``, and if both accept a certificate, the rule limits it.
 """
 
 from __future__ import annotations
@@ -16,9 +15,11 @@ from functools import lru_cache
 from typing import Any, Final
 
 from cryptography import x509
+from msgspec.structs import replace
 
 from trex_paxos.core.access import Holder
-from trex_paxos.core.access.chains import UNREADABLE, is_signed_by
+from trex_paxos.core.access.chains import UNREADABLE, ChainLink, is_signed_by, vouched_until_s
+from trex_paxos.core.access.issuers import issuers_of
 from trex_paxos.core.access.outside import NO_RULES, OutsideRules
 from trex_paxos.core.access.outside_certificates import OutsideCertificate, outside_certificate
 from trex_paxos.core.cluster import ConfigError
@@ -42,6 +43,16 @@ def names_by_tls(session: ssl.SSLObject) -> list[str]:
         raise ConfigError("the names in the certificate cannot be read") from error
     names = [name for kind, name in fields.get("subjectAltName", ()) if kind in ("DNS", "URI")]
     return names + [str(each.value) for each in common_names]
+
+
+@lru_cache(CERTIFICATES_KEPT)
+def with_issuers(certificate: OutsideCertificate, known: frozenset[bytes]) -> OutsideCertificate:
+    """``certificate`` with the ``known`` CAs above its chain, because TLS stops at the first CA
+    that it trusts. TLS has not verified these links, so use them only to limit a caller who is
+    already admitted."""
+    above = issuers_of(certificate.chain[-1].der, known)
+    links = tuple(ChainLink(each.der, each.not_after_s) for each in above)
+    return replace(certificate, chain=certificate.chain + links)
 
 
 class RuledCallers:
@@ -71,6 +82,16 @@ class RuledCallers:
         if _is_signed_by(shown, self._credentials.authorities):
             return None
         return _outside_certificate(shown, self._chains.of(session))
+
+    def has_rule_for(self, certificate: OutsideCertificate) -> bool:
+        """True if a rule matches the CA and a name of ``certificate``, even if that rule rejects
+        it, for example because the rule is disabled."""
+        rules = self.rules()
+        return any(
+            rule.fitting(certificate)
+            and vouched_until_s(certificate.chain, rule.authorities, rules.authorities)
+            for rule in rules.rules.values()
+        )
 
     def holder_for(self, certificate: OutsideCertificate) -> Holder:
         """The holder of ``certificate`` by the present rules and time."""
