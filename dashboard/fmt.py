@@ -123,10 +123,11 @@ def as_markdown(text: str) -> str:
 
 def entry_row(entry: ConfigEntry, as_json: bool) -> dict[str, object]:
     """A configuration key as a row of output. A binary value appears in base64 in JSON, and only as
-    a length in a table.
+    a length in a table. A lease appears only in JSON, because a table's rows must have the same
+    columns.
     """
     row: dict[str, object] = {"key": entry.key, "value": entry.value, "slot": entry.slot}
-    if entry.lease:
+    if entry.lease and as_json:
         row["lease"] = entry.lease
     if isinstance(entry, BytesEntry):
         if as_json:

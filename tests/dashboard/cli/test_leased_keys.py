@@ -1,0 +1,15 @@
+"""How ``trex config`` shows keys that are attached to a lease."""
+
+# ruff: noqa: F811 - fixtures are imported
+from tests.command import Ran
+from tests.dashboard.clusters import client  # noqa: F401
+
+
+def test_a_list_may_mix_keys_with_and_without_a_lease(client):
+    lease = client.grant(600_000).slot
+    client.put("mixed/a", "1", lease=lease)
+    client.put("mixed/b", "2")
+    table = Ran("config", "list", "mixed/")
+    assert table.code == 0 and table.out.splitlines()[0].split() == ["key", "value", "slot"]
+    rows = Ran("config", "list", "mixed/", "--json").rows
+    assert [row.get("lease") for row in rows] == [lease, None]
