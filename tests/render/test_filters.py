@@ -1,4 +1,4 @@
-"""The filters ``bool`` and ``from_json``, and the note on a flag that is tested without one."""
+"""The filters ``bool``, ``from_json``, ``int`` and ``float``."""
 
 import json
 
@@ -140,8 +140,8 @@ def test_a_mistake_beside_json_of_a_member_still_fails_the_file(use):
 
 
 @pytest.mark.parametrize("start", ["", "{% set traces = 'bool' %}"])
-def test_text_renders_as_a_plain_string_does_and_gets_no_note(start):
-    uses = [f"x | {name}" for name in FILTERS if name != "random"]
+def test_text_renders_as_a_plain_string_does(start):
+    uses = [f"x | {name}" for name in FILTERS if name not in ("random", "int", "float")]
     uses += [f"x.{name}()" for name in dir(str) if not name.startswith("_")]
     uses += ["[x]", "x ~ 1 ~ none", "x + ('<' | e)", "x is string", "x[::-1]", "x == 'Off'"]
     for use in uses:
@@ -151,22 +151,43 @@ def test_text_renders_as_a_plain_string_does_and_gets_no_note(start):
         except Exception:  # noqa: BLE001 - this is no use of a string
             continue
         if " at 0x" not in expected:
-            template = FileTemplate(source, "t")
-            assert template.text(facts(a="Off")).decode() == expected, use
-            assert not template.mistaken_keys, use
+            assert text(source, a="Off") == expected, use
+
+
+@pytest.mark.parametrize("name", ["int", "float"])
+@pytest.mark.parametrize("way", WAYS)
+def test_a_key_that_is_not_a_number_fails_the_file(name, way):
+    source = f"{{% set x = config.a %}}{{{{ {way.replace('F', name)} }}}}"
+    assert float(text(source, a="12")) == 12
+    for value in ("ten", "10s", ""):
+        with pytest.raises(RenderError, match="the value of 'a' is not a number"):
+            text(source, a=value)
+
+
+def test_a_variable_or_a_field_of_json_that_is_not_a_number_fails_the_file():
+    with pytest.raises(RenderError, match=r"the variable 'a' is not a number.*`\| int\(0\)`"):
+        FileTemplate("{{ var.a | int }}", "t", var={"a": "x"}).text(facts())
+    with pytest.raises(RenderError, match="the value of 'a' is not a number"):
+        text("{{ (config.a | from_json).b | int }}", a='{"b": "x"}')
 
 
 @pytest.mark.parametrize(
-    "source",
+    ("use", "expected"),
     [
-        "{% if config['f/a'] %}on{% endif %}",
-        "{{ 'off' if not config.get('f/a', '') else 'on' }}",
-        "{% set flag = keys('f/').a %}{{ flag and 'on' }}",
-        "{% for value in keys('f/').values() | select %}on{% endfor %}",
+        ("config.a | int(0)", "0"),
+        ("config.a | int(default=7)", "7"),
+        ("config.a | int(none)", "None"),
+        ("config.a | float(0.5)", "0.5"),
+        ("config.a | int(base=16)", "255"),
+        ("config.b | int", "2"),
+        ("config.get('gone', '') | int", "0"),
+        ("config.gone | default('') | float", "0.0"),
     ],
 )
-def test_false_text_still_counts_as_true_and_is_noted(source):
-    template = FileTemplate(source, "t")
-    for value in ("false", "0", "No", "OFF\n", "true"):
-        assert template.text(facts(**{"f/a": value})) == b"on"
-        assert template.mistaken_keys == (set() if value == "true" else {"f/a"})
+def test_a_default_or_a_valid_number_gives_what_jinja2_gives(use, expected):
+    assert text(f"{{{{ {use} }}}}", a="ff", b=" 2.5\n") == expected
+
+
+@pytest.mark.parametrize("use", ["m.attributes.tags", "m.attributes.tags | upper"])
+def test_a_member_that_has_no_number_does_not_fail_the_file(use):
+    assert for_each(f"{{{{ {use} | int }}}}").text(tagged("3", "x")) == b"3\n0\n"

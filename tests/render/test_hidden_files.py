@@ -58,7 +58,7 @@ def test_the_start_converts_the_record_and_removes_drafts(file, allow_empty):
     for _ in range(2):
         with closing(TargetFile(options)) as target:
             assert is_harmless(file.parent) and not target.is_owed
-            assert target.recall()[1]["web"][0].attributes == ATTRIBUTES
+            assert target.recall()["web"][0].attributes == ATTRIBUTES
 
 
 def test_a_file_that_is_held_gets_its_record_converted(file, tmp_path, trex_client):

@@ -42,7 +42,8 @@ def render(
         Path,
         typer.Option(
             "--to", envvar="TREX_RENDER_TO", metavar="FILE",
-            help="The file to write. It keeps its mode and owner. A symbolic link is followed.",
+            help="The file to write. It keeps its mode, owner and ACL. A new file gets mode 0640 "
+            "if the template reads keys. A symbolic link is followed.",
         ),
     ],
     once: Annotated[bool, typer.Option("--once", help="Write the file once and exit.")] = False,
@@ -81,7 +82,8 @@ def render(
         bool,
         typer.Option(
             "--allow-empty", envvar="TREX_RENDER_ALLOW_EMPTY",
-            help="Write the file even if a list of members, or the whole text, is empty.",
+            help="Write an empty list of members, or an empty text. Without this, an empty ring "
+            "keeps its last members.",
         ),
     ] = False,
 ) -> None:  # fmt: skip
@@ -93,14 +95,15 @@ def render(
     that is a name), zone, weight, state, attributes and number (a hash of the id).
 
     A member is left out, with a warning, if the template prints one of its fields that is missing
-    or is not a single plain word. Keys and variables are written as they are. They are text, so
-    read a flag with the filter `bool`, and JSON with `from_json`.
+    or is not a single plain word. Keys and variables are written as they are. They are text: read
+    a flag with the filter `bool`, a number with `int`, and JSON with `from_json`.
 
     SIGHUP makes the command read TEMPLATE again.
 
     After any error the last good file stays. --deadline limits each shell command, and how long
-    --once waits for the cluster. --once exits with 1 if the template or a command fails, with 3 if
-    the file cannot be written, and with 4 if the voters do not confirm the state.
+    --once waits for the cluster. --once exits with 1 if the template or a command fails or a ring
+    is empty, with 3 if the file cannot be written, and with 4 if the voters do not confirm the
+    state.
     """
     if not once:
         outlast_hangup()
@@ -215,3 +218,5 @@ async def _once(source: Source, renderer: Renderer, deadline_s: float) -> None:
         await renderer.reload()
     except RenderError as error:
         end(REFUSED, f"The file is up to date, but {error}. The next run tries --then again")
+    if renderer.empty_rings:
+        end(REFUSED, f"The file was rendered, but {renderer.empty_rings}")

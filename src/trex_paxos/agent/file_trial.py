@@ -24,15 +24,16 @@ import anyio
 from trex_paxos.agent.trial import ADVICE, FileResults
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.render.commands import OUTPUT_ENDS, run_command
+from trex_paxos.render.empty_rings import EmptyRings, Rings
 from trex_paxos.render.kept_file import KeptFile
 from trex_paxos.render.options import FileOptions, IdleRingError, RenderError
+from trex_paxos.render.permissions import permissions_of, write_draft
 from trex_paxos.render.renderer import why_unwritten
 from trex_paxos.render.sources import ListenerSource
-from trex_paxos.render.target import on_disk
+from trex_paxos.render.target import beside, on_disk, recorded_rings
 from trex_paxos.render.template import Facts, load_template
 from trex_paxos.render.turns import SharedCommand, Turns
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
-from trex_paxos.runtime.durable import write_whole
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.listener import Listener
@@ -97,10 +98,7 @@ class FileTrial:
         if not (failure := await self._failure_of(new, source, facts)):
             return
         if isinstance(failure, IdleRingError):
-            self._results.warnings[str(new.to)] = (
-                "its `check` was not run, because no member of its ring is meant to be serving: "
-                f"{failure}"
-            )
+            self._results.warnings[str(new.to)] = f"a ring is idle: {failure}"
             return
         old_failure = await self._failure_of(old.options, old.source, facts) if old else None
         if old_failure and _cause(old_failure) == _cause(failure):
@@ -121,20 +119,32 @@ class FileTrial:
     async def _failure_of(
         self, options: FileOptions, source: str | None, facts: Facts
     ) -> RenderError | None:
+        empty, template = EmptyRings(partial(_last_rings, options.to)), None
         try:
-            text = await call_in_thread(lambda: load_template(options, source).text(facts))
+            template = await call_in_thread(partial(load_template, options, source))
+            text = await call_in_thread(partial(template.text, facts, empty))
             draft = await call_in_thread(partial(_Draft, options.to))
             try:
-                await on_disk(partial(draft.write, text))
+                await on_disk(partial(draft.write, text, has_keys=template.reads_keys))
                 async with Turns(options, self.commands).checking():
                     await run_command(options, "check", draft.path)
             finally:
                 await on_disk(draft.remove)
         except RenderError as error:
+            if template and empty.without_last_members:
+                return empty.refusal(error, template.rings)
             return error
         except OSError as error:
             return RenderError(why_unwritten(options.to, error))
-        return None
+        if empty.holds_file(has_check=bool(options.check)):
+            return empty.refusal(
+                None, ()
+            )  # only a warning, since the servers may be about to start
+        return empty.problem()
+
+
+def _last_rings(to: Path) -> Rings:
+    return recorded_rings(Path(os.path.realpath(to)))
 
 
 def _cause(failure: RenderError) -> str:
@@ -149,15 +159,14 @@ class _Draft:
         self._file = Path(os.path.realpath(to))
         if self._file.exists() and not self._file.is_file():
             raise OSError("it is not a regular file")
-        self.path: Final = self._file.with_name(f".{self._file.name}.try")
+        self.path: Final = beside(self._file, "try")
         self._writing = threading.Lock()
         """So that the removal also follows a write that has hung."""
 
-    def write(self, text: bytes) -> None:
+    def write(self, text: bytes, *, has_keys: bool) -> None:
         with self._writing:
-            like = self._file.stat() if self._file.exists() else None
-            mode = 0o600 if like else 0o666
-            write_whole(self.path, [text], mode=mode, like=like, only_writer=True, synced=False)
+            old = permissions_of(self._file)
+            write_draft(self.path, text, old, has_keys=has_keys, synced=False)
 
     def remove(self) -> None:
         with self._writing:

@@ -298,7 +298,6 @@ class ListenerThread:
                 "to": str(file.to),
                 "error": files[name].error if files else self._why_not_ready(),
                 "pending": files[name].is_pending if files else not self._part.error,
-                "notes": files[name].notes if files else [],
                 "trial": trial.state if (trial := self._trials.get(str(file.to))) else "",
                 "turn_s": 2 * file.deadline_s + file.pause_s,  # for `check` and `then`
             }

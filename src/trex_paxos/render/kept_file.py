@@ -15,11 +15,12 @@ import anyio
 
 from trex_paxos.core.monitoring.problems import Undone
 from trex_paxos.core.stream.listener_faults import Fault
+from trex_paxos.render.compiling import check_names
 from trex_paxos.render.options import BLIND_CHECK, FileOptions, RenderError, ThenTrial
 from trex_paxos.render.renderer import LOG, NOT_YET, Renderer, why_unwritten
 from trex_paxos.render.sources import ListenerSource, follow
 from trex_paxos.render.target import TargetFile, on_disk
-from trex_paxos.render.template import check_names, load_template
+from trex_paxos.render.template import load_template
 from trex_paxos.render.turns import SharedCommand
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.logs import log_event
@@ -74,11 +75,6 @@ class KeptFile:
     def is_pending(self) -> bool:
         """True if the first try, or that for a change, has not ended yet."""
         return self._renderer.is_pending if self._renderer else self._why_stopped == NOT_YET
-
-    @property
-    def notes(self) -> list[str]:
-        """Likely mistakes of the template."""
-        return self._renderer.notes if self._renderer else []
 
     def undone(self, table: str) -> Iterable[Undone]:
         """See :meth:`Renderer.undone`."""

@@ -18,7 +18,8 @@ from jinja2 import Undefined
 from trex_paxos.core.addresses import is_address, is_ipv6, kept, split_port, why_no_host, with_port
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.marks import own_attributes
-from trex_paxos.render.origins import Absent, Origin, traced
+from trex_paxos.render.flags import Flags
+from trex_paxos.render.origins import Absent, Origin, origin_of, traced
 from trex_paxos.render.words import NO_WORD, UnsafeText, guarded
 
 NUMBER_MAX: Final = 999_999
@@ -28,7 +29,8 @@ NUMBER_MAX: Final = 999_999
 class Roster:
     """What is noted about the members while one text is made."""
 
-    def __init__(self) -> None:
+    def __init__(self, flags: Flags) -> None:
+        self.flags = flags
         self.left_out: dict[str, str] = {}
         self.leave_out_last: Callable[[], object] = lambda: None
         """Leaves out the member whose unsafe text was read last."""
@@ -80,7 +82,12 @@ class _Guarded(Mapping[str, object]):
 
 class _Attributes(_Guarded):
     def __getitem__(self, name: str) -> object:
-        return self._word(f"attribute {name!r}", self._member.attributes.get(name))
+        text = self._member.attributes.get(name)
+        word = self._word(f"attribute {name!r}", text)
+        # Only this spelling, because an attribute such as `shard=0` or `country=no` is no flag.
+        if text and text.lower() == "false":
+            return self._roster.flags.false_text(text, origin_of(word), (self._member.id, name))
+        return word
 
     def __iter__(self) -> Iterator[str]:
         for name in own_attributes(self._member.attributes):

@@ -14,6 +14,7 @@ BLIND_CHECK: Final = (
     "command. If the command cannot take a file, move it to the beginning of --then, as in `nginx "
     "-t && nginx -s reload`"
 )
+WRITE_ANYWAY: Final = ". If it may be empty, use --allow-empty"
 RESTORED: Final = (
     "The cluster was restored from a backup, and no member is back yet. Start their agents or "
     "other lease holders, or remove the members with `trex members leave`"
@@ -25,7 +26,7 @@ class RenderError(Exception):
 
 
 class IdleRingError(RenderError):
-    """The file is kept, because nobody means a ring of the template to serve now."""
+    """A ring of the template is empty, because none of its members is meant to be serving."""
 
 
 class RestoredRingsError(RenderError):

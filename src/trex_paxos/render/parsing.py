@@ -7,9 +7,10 @@ words*, which consist of ASCII letters, digits and a few punctuation marks (see 
 objects and negative numbers are not plain words.
 
 ``bool`` reads true, yes, on and 1 as true, and false, no, off and 0 as false. It ignores case and
-surrounding white space. Without the filter, the text "false" counts as true, like any non-empty
-string. If a template tests such a key's value directly, TRex logs ``render.template.doubted`` and
-still renders the file.
+surrounding white space.
+
+Jinja2's ``int`` and ``float`` turn invalid text into 0. Here they fail for a key or a variable,
+unless the template passes a default.
 """
 
 from __future__ import annotations
@@ -18,14 +19,18 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 import msgspec
-from jinja2 import Undefined, nodes, pass_context
+from jinja2 import Environment, Undefined, nodes, pass_context, pass_environment
+from jinja2.defaults import DEFAULT_FILTERS
 from jinja2.runtime import Context
 
+from trex_paxos.render.flags import FALSE, TRUE
 from trex_paxos.render.origins import (
+    UNKNOWN,
     Absent,
     Origin,
     Text,
     Traced,
+    TracingSandbox,
     origin_of,
     traced,
     with_origin,
@@ -35,36 +40,18 @@ from trex_paxos.render.words import UnsafeText, guarded
 # ruff: noqa: SLF001 - the underscores are meant for templates
 # ruff: noqa: ANN401 - JSON can have any value
 
-TRUE: Final = ("true", "yes", "on", "1")
-FALSE: Final = ("false", "no", "off", "0")
 ROSTER: Final = "the roster"
 """Under this name the filters find the ``Roster``. No template can spell it."""
 
 
-class _FalseText(Text):
-    """A key's text such as ``false``. Like all text it counts as true, which is seldom meant."""
-
-    _on_test: Callable[[], object] | None = None
-
-    def __bool__(self) -> bool:
-        if self._on_test:
-            self._on_test()
-        return True
-
-
-def key_text(key: str, text: str, mistaken_keys: set[str]) -> str:
-    """The ``text`` of ``key`` as a template gets it. If the template takes a spelling of false
-    for true, ``key`` is added to ``mistaken_keys``."""
-    origin = Origin(f"the value of {key!r}")
-    if text.strip().lower() not in FALSE:
-        return with_origin(Text(text), origin)
-    value = _FalseText(text)
-    value._on_test = lambda: mistaken_keys.add(key)
-    return with_origin(value, origin)
+class LostOriginError(Exception):
+    """The template must run again with tracing, which shows where an invalid number came from."""
 
 
 def _text_of(value: object) -> str:
     """For a missing key this raises, and for a missing field it leaves the member out."""
+    if isinstance(value, str):
+        return str.__str__(value)  # to a flag, `str(value)` would mean that it is printed
     return value._text if isinstance(value, UnsafeText) else str(value)
 
 
@@ -73,6 +60,26 @@ def _to_bool(value: object) -> bool:
     if word not in TRUE + FALSE and not isinstance(value, Absent):
         origin_of(value).refuse(f"is not a boolean. Set it to one of: {', '.join(TRUE + FALSE)}")
     return word in TRUE
+
+
+def _number_filter(name: str) -> Callable[..., object]:
+    convert: Callable[..., object] = DEFAULT_FILTERS[name]  # type: ignore[assignment]
+    zero = convert(0)
+
+    @pass_environment
+    def to_number(sandbox: Environment, value: object, *args: Any, **options: Any) -> object:
+        if args or "default" in options:
+            return convert(value, *args, **options)
+        if (number := convert(value, None, **options)) is not None:
+            return number
+        origin = origin_of(value)
+        if origin is UNKNOWN and not isinstance(sandbox, TracingSandbox):
+            raise LostOriginError
+        if origin is not UNKNOWN and origin.leave_out is None:
+            origin.refuse(f"is not a number. Correct it, or pass a default, as in `| {name}(0)`")
+        return zero
+
+    return to_number
 
 
 @pass_context
@@ -181,6 +188,7 @@ class _MemberJsonTree(_MemberJsonUnsafe):
 
 
 PARSERS: Final[dict[str, Callable[..., object]]] = {"bool": _to_bool, "from_json": _from_json}
+NUMBERS: Final = {name: _number_filter(name) for name in ("int", "float")}
 
 
 def uses_parsers(tree: nodes.Template) -> bool:

@@ -21,6 +21,7 @@ from trex_paxos.core.metadata.commands import Change, Member
 from trex_paxos.core.monitoring.problems import Undone
 from trex_paxos.core.stream.listener_faults import Fault
 from trex_paxos.render.commands import OUTPUT_ENDS
+from trex_paxos.render.empty_rings import EmptyRings
 from trex_paxos.render.options import (
     IdleRingError,
     RenderError,
@@ -47,10 +48,6 @@ NOT_YET: Final = "it is waiting for the voters, or for the first commands or a p
 EDITED: Final = (
     "another program has changed it. Move that change into the template. To write the file again, "
     "reload the agent, or send SIGHUP to `trex render`"
-)
-MISTAKEN: Final = (
-    "the template treats the key {key!r} as true, although its value means false. Values are "
-    "strings, and only an empty string is false. Write `config[{key!r}] | bool`"
 )
 
 
@@ -108,8 +105,10 @@ class Renderer:
         """What the file held after the last write or ``then``, which may edit it."""
         self._meanwhile: dict[tuple[str, str], Change] | None = None
         """The changes that come while the template runs. Only its end shows which ones matter."""
-        self.notes: list[str] = []
-        """Likely mistakes of the template. They are no errors, since the file is written."""
+        self.empty_rings: RenderError | None = None
+        """The problem to report if the last write has succeeded, but a ring was empty."""
+        self._has_fallen_back = False
+        """True if that write had to keep a member on standby."""
 
     @property
     def error(self) -> str:
@@ -154,6 +153,7 @@ class Renderer:
         else:
             self._is_template_refused = False
             self._log(logging.INFO, "render.template.read")
+        self._report("render.file.edited", "")
         self._next_s = 0.0
         self._woken.set()
 
@@ -173,21 +173,12 @@ class Renderer:
         self._report("render.cluster.lost", why)
 
     async def write(self, facts: Facts) -> bool:
-        """Bring the file up to date. True if it has changed. Raises :class:`RenderError` and
-        ``OSError``."""
-        text = await self._text(facts)
-        if has_changed := await self._target.write(text):
-            self._log(logging.INFO, "render.file.written", slot=facts.slot)
-        self._written = self._expected = text
-        self._report("render.file.edited", "")
-        await self._target.remember(self._template.rings, is_new=has_changed)
-        return has_changed
-
-    async def _text(self, facts: Facts) -> bytes:
-        known = self._template.left_out
-        self._meanwhile, is_ring_idle = {}, False
+        """Bring the file up to date. True if it has changed. Afterwards, ``empty_rings`` says if a
+        ring was empty. Raises :class:`RenderError` and ``OSError``."""
+        self.empty_rings, is_ring_idle = None, False
         try:
-            return await call_in_thread(partial(self._render, facts))
+            has_changed = await self._write_or_fall_back(facts)
+            is_ring_idle = isinstance(self.empty_rings, IdleRingError)
         except IdleRingError:
             is_ring_idle = True
             raise
@@ -196,36 +187,74 @@ class Renderer:
             raise
         finally:
             self._is_ring_idle = is_ring_idle
+        return has_changed
+
+    async def _write_or_fall_back(self, facts: Facts) -> bool:
+        empty, rejection = EmptyRings(self._target.recall), None
+        try:
+            has_changed = await self._write(facts, empty)
+        except RenderError as error:
+            if not empty.has_dropped_all:
+                raise
+            empty, rejection = EmptyRings(self._target.recall, keeps_standby=True), error
+            has_changed = await self._write(facts, empty)
+        self.empty_rings, self._has_fallen_back = empty.problem(), rejection is not None
+        if rejection:
+            self.empty_rings = RenderError(
+                f"{self.empty_rings}. The file still lists a member that is on standby, because "
+                f"this failed without it: {rejection}"
+            )
+        return has_changed
+
+    async def _write(self, facts: Facts, empty: EmptyRings) -> bool:
+        try:
+            text = await self._text(facts, empty)
+            if empty.rings and text == self._written and self._troubles.get("render.file.edited"):
+                return False  # an operator may have listed servers by hand while the ring is empty
+            is_refused = await self._is_held(text, empty)
+            has_changed = not is_refused and await self._target.write(
+                text, has_keys=self._template.reads_keys
+            )
+        except RenderError as error:
+            if empty.without_last_members:
+                raise empty.refusal(error, self._template.rings) from error
+            raise
+        if is_refused:
+            raise empty.refusal(None, self._template.rings)
+        if has_changed:
+            self._log(logging.INFO, "render.file.written", slot=facts.slot)
+        self._written = self._expected = text
+        self._report("render.file.edited", "")
+        await self._target.remember(self._template.rings, is_new=has_changed)
+        return has_changed
+
+    async def _is_held(self, text: bytes, empty: EmptyRings) -> bool:
+        if not empty.holds_file(has_check=self._target.has_check):
+            return False
+        return text != await call_in_thread(self._last_text)
+
+    async def _text(self, facts: Facts, empty: EmptyRings) -> bytes:
+        known, self._meanwhile = self._template.left_out, {}
+        try:
+            return await call_in_thread(partial(self._render, facts, empty))
+        finally:
             changes, self._meanwhile = self._meanwhile, None
             self.changed(changes.values())
             for member, why in sorted(self._template.left_out.items() - known.items()):
                 self._log(logging.WARNING, "render.member.omitted", member=member, why=why)
-            self._note_mistakes()
 
-    def _note_mistakes(self) -> None:
-        notes = [MISTAKEN.format(key=key) for key in sorted(self._template.mistaken_keys)]
-        for note in sorted(set(notes) - set(self.notes)):
-            self._log(logging.WARNING, "render.template.doubted", why=note)
-        self.notes = notes
-
-    def _render(self, facts: Facts) -> bytes:
-        """Raises :class:`IdleRingError` only if the file lacks no other change. This blocks."""
-        try:
-            text = self._template.text(facts)
-        except IdleRingError as error:
-            kept, rings = self._target.recall()
-            kept = self._written if self._is_taken else kept
-            if self._template.differs_only_in_idle_rings(facts, kept, rings):
-                raise
-            raise RenderError(
-                f"{error}. Until then, the rest of the file is also out of date"
-            ) from None
-        if self._template.has_only_restored_rings:
-            kept = self._written if self._is_taken else self._target.read()
-            if kept:  # an empty file lists no server, and may only have been made to set its mode
-                is_current = kept in (text, self._template.text_at_backup(facts))
-                raise RestoredRingsError(is_current=is_current)
+    def _render(self, facts: Facts, empty: EmptyRings) -> bytes:
+        """This blocks."""
+        text = self._template.text(facts, empty)
+        # An empty file lists no server, and may only have been made to set its mode.
+        if self._template.has_only_restored_rings and (kept := self._last_text()):
+            is_current = kept in (text, self._template.text_at_backup(facts))
+            raise RestoredRingsError(is_current=is_current)
         return text
+
+    def _last_text(self) -> bytes | None:
+        """This blocks."""
+        return self._written if self._is_taken else self._target.read()
 
     async def reload(self) -> bool:
         """Run ``--then`` if it is owed. True if it has run. Raises :class:`RenderError` and
@@ -266,6 +295,7 @@ class Renderer:
         if self._turns.is_at_work:  # `then` may be moving the file away
             return
         if await self._target.has_moved() or (not self._is_taken and await self._is_missing()):
+            self._report("render.file.edited", "")
             self._next_s = 0.0
         elif self._expected is not None:
             # An edit is not undone, since it may be an operator's repair while the voters are away.
@@ -290,12 +320,14 @@ class Renderer:
     async def _try_to_write(self) -> bool:
         """True if the file has changed."""
         facts, has_written, why_kept = self._facts, False, ""
+        self.empty_rings = None
         try:
             if facts is not None:
                 if self._trial.must_run:  # only now, or it might run before the write and after it
                     await self._target.owe()
                     self._trial.must_run = False
                 has_written = await self.write(facts())
+                why_kept = str(self.empty_rings or "")
         except RenderError as error:
             why_kept = str(error)
         except OSError as error:
@@ -323,6 +355,10 @@ class Renderer:
             self._trial.state = "failed" if is_owed else "passed"
         if self._has_failed:
             self._failures += 1
+            # Only a change in the cluster can fill an empty ring.
+            is_futile = self.empty_rings and not self._has_fallen_back and not self._target.is_owed
+            if is_futile:
+                return
             self._next_s = min(self._next_s, anyio.current_time() + self._retry_s)
             self._retry_s = min(2 * self._retry_s, RETRY_S_MAX)
             self._woken.set()

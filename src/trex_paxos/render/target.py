@@ -5,15 +5,13 @@ TRex keeps two hidden files beside the rendered file, and only TRex's user and r
 
 - ``.FILE.trex`` is a lock that keeps out other writers. It also records whether ``then`` still has
   to run, so that a crash does not lose that step.
-- ``.FILE.rings`` records the members from which the file was rendered. They are needed when one of
-  the file's rings is *idle*, meaning that none of its members is meant to be serving. TRex then
-  keeps the old file, and uses the recorded members to tell whether the file is missing any other
-  change.
+- ``.FILE.rings`` records the members from which the file was rendered. A ring that becomes empty
+  keeps these members (see ``empty_rings``).
 
 Both hidden files contain only comments or empty lines, because Apache and Caddy also read hidden
 files when they include a directory.
 
-A new version of the file keeps the old version's mode and owner, so only root can render another
+A new version of the file keeps the old version's permissions, so only root can render another
 user's file.
 """
 
@@ -24,7 +22,7 @@ import errno
 import math
 import os
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -33,9 +31,11 @@ from typing import Final, TypeVar
 import anyio
 import msgspec
 
-from trex_paxos.core.metadata.commands import Member, NodeMember
+from trex_paxos.core.metadata.commands import NodeMember
 from trex_paxos.render.commands import OUTPUT_ENDS, run_command
+from trex_paxos.render.empty_rings import Rings
 from trex_paxos.render.options import BLIND_CHECK, FileOptions, RenderError
+from trex_paxos.render.permissions import Permissions, permissions_of, write_draft
 from trex_paxos.render.turns import SharedCommand, Turns
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.disk_calls import DiskCall
@@ -64,6 +64,20 @@ async def on_disk(work: Callable[[], T]) -> T:
         job.cancel()
 
 
+def beside(file: Path, suffix: str) -> Path:
+    """A hidden path beside ``file``, which a pattern such as ``*.conf`` does not match."""
+    return file.with_name(f".{file.name}.{suffix}")
+
+
+def recorded_rings(file: Path) -> Rings:
+    """The rings from which ``file`` was last rendered, as far as known. This blocks."""
+    with suppress(OSError, ValueError):
+        if (record := beside(file, "rings")).is_file():
+            json = record.read_bytes().removeprefix(b"#").replace(b"\n#", b"\n")
+            return msgspec.json.decode(json, type=dict[str, list[NodeMember]])
+    return {}
+
+
 class TargetFile:
     """The only writer of the file of ``options``, until closed. Raises ``OSError`` and
     :class:`RenderError`. It takes turns with the files that get the same ``commands``."""
@@ -73,17 +87,18 @@ class TargetFile:
     ) -> None:
         self.turns: Final = Turns(options, {} if commands is None else commands)
         self.path: Final = options.to.absolute()
+        self.has_check: Final = bool(options.check)
         self._options = options
         self._file = self._find_file()
         """Where the links in ``path`` have led at the last write."""
-        self._permissions: os.stat_result | None = None
-        """The mode and owner of the file before a link was switched, so a secret stays private."""
+        self._permissions: Permissions | None = None
+        """The permissions of the file before a link was switched, so a secret stays private."""
         # The note is the lock. It also says whether `then` is owed, which so outlasts a crash.
         self._note = self._open_note()
         self._is_tidy = False
         """True once :meth:`_tidy` has run under the lock of this note."""
         self._is_owed = False
-        self._rings: Mapping[str, Sequence[Member]] | None = None
+        self._rings: Rings | None = None
         self._working = threading.Lock()
         """Held during each write, so that one that hangs does not outlast the note's lock."""
         try:
@@ -138,8 +153,7 @@ class TargetFile:
         return await on_disk(partial(self._alone, work))
 
     def _beside(self, suffix: str) -> Path:
-        """A hidden path that a pattern such as ``*.conf`` does not match."""
-        return self._file.with_name(f".{self._file.name}.{suffix}")
+        return beside(self._file, suffix)
 
     @property
     def _draft(self) -> Path:
@@ -149,11 +163,12 @@ class TargetFile:
         """True if a link in the path was switched since the last write, as by a deployment."""
         return await call_in_thread(lambda: os.path.realpath(self.path)) != str(self._file)
 
-    async def write(self, text: bytes) -> bool:
-        """Replace the file if ``text`` passes the check. False if the text is not new."""
+    async def write(self, text: bytes, *, has_keys: bool = False) -> bool:
+        """Replace the file if ``text`` passes the check. False if the text is not new. With
+        ``has_keys``, a new file is hidden from other users."""
         await self._on_disk(self._follow_path)
         try:
-            if not await self._on_disk(partial(self._write_draft, text)):
+            if not await self._on_disk(partial(self._write_draft, text, has_keys=has_keys)):
                 return False
             async with self.turns.checking():
                 await self._check_draft()
@@ -164,30 +179,28 @@ class TargetFile:
                 await self._on_disk(partial(self._draft.unlink, missing_ok=True))
         return True
 
-    async def remember(self, rings: Mapping[str, Sequence[Member]], *, is_new: bool) -> None:
+    async def remember(self, rings: Rings, *, is_new: bool) -> None:
         """Note the ``rings`` that the file is made of, also for the next process."""
         is_first, self._rings = self._rings is None, rings
-        if (is_new or is_first) and rings and not self._options.allow_empty:
+        if is_new or is_first:
             await self._on_disk(self._save_rings)
 
     def _save_rings(self) -> None:
-        # The proxy must not wait for this. If it is lost, the worst result is a needless warning.
-        with suppress(OSError):
-            self._write_record(msgspec.json.encode(self._rings))
+        if self._rings and not self._options.allow_empty:
+            with suppress(OSError):  # a full disk must not stop the proxy's reload
+                self._write_record(msgspec.json.encode(self._rings))
+                return
+        with suppress(OSError):  # an outdated record could bring old members back
+            self._beside("rings").unlink()
 
     def _write_record(self, json: bytes) -> None:
         # In many lines, because Apache limits the length even of a comment.
         lines = msgspec.json.format(json, indent=1).replace(b"\n", b"\n# ")
         write_whole(self._beside("rings"), [b"# ", lines, b"\n"], only_writer=True, synced=False)
 
-    def recall(self) -> tuple[bytes | None, Mapping[str, Sequence[Member]]]:
-        """The file's text, and the rings of :meth:`remember`, as far as known. This blocks."""
-        rings = self._rings
-        with suppress(OSError, ValueError):
-            if rings is None and (record := self._beside("rings")).is_file():
-                json = record.read_bytes().removeprefix(b"#").replace(b"\n#", b"\n")
-                rings = msgspec.json.decode(json, type=dict[str, list[NodeMember]])
-        return self.read(), rings or {}
+    def recall(self) -> Rings:
+        """The rings of :meth:`remember`, as far as known. This blocks."""
+        return recorded_rings(self._file) if self._rings is None else self._rings
 
     def read(self) -> bytes | None:
         """The file's text, or None if it cannot be read. This blocks."""
@@ -201,7 +214,7 @@ class TargetFile:
         before, self._file = self._file, self._find_file()
         if before != self._file:
             with suppress(OSError):
-                self._permissions = before.stat()
+                self._permissions = permissions_of(before) or self._permissions
         if not self._has_note():
             # The old lock goes first: two writers with swapped links would wait for each other.
             old, self._note = self._note, self._open_note()
@@ -221,12 +234,11 @@ class TargetFile:
         os.ftruncate(self._note, len(text))
         self._is_owed = is_owed
 
-    def _write_draft(self, text: bytes) -> bool:
-        old = self._file.stat() if self._file.is_file() else None
-        if old is not None and self._file.read_bytes() == text:
+    def _write_draft(self, text: bytes, *, has_keys: bool) -> bool:
+        old = permissions_of(self._file)
+        if old and self._file.read_bytes() == text:
             return False
-        like = old or self._permissions
-        write_whole(self._draft, [text], mode=0o600 if like else 0o666, like=like, only_writer=True)
+        write_draft(self._draft, text, old or self._permissions, has_keys=has_keys)
         return True
 
     async def _check_draft(self) -> None:

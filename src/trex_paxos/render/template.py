@@ -6,12 +6,10 @@ import os
 import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from difflib import get_close_matches
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
-from jinja2 import StrictUndefined, Template, TemplateSyntaxError, Undefined, meta, nodes
-from jinja2.sandbox import SandboxedEnvironment
+from jinja2 import StrictUndefined, Undefined
 from msgspec.structs import replace
 
 from trex_paxos.core.metadata.commands import BytesEntry, Change, ConfigEntry, Member
@@ -20,18 +18,21 @@ from trex_paxos.core.metadata.members.restoring import is_missed
 from trex_paxos.core.metadata.members.serving import serving_among
 from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.rings.specs import RingSpecs, no_ring, ring_name_of
+from trex_paxos.render.compiling import Compiled, read_source
+from trex_paxos.render.empty_rings import EmptyRings, Select
+from trex_paxos.render.flags import Flags
 from trex_paxos.render.members import Roster, TemplateMember
-from trex_paxos.render.options import RESTORED, FileOptions, IdleRingError, RenderError
-from trex_paxos.render.origins import Absent, Origin, TracingSandbox, traced
-from trex_paxos.render.parsing import PARSERS, ROSTER, key_text, uses_parsers
+from trex_paxos.render.options import (
+    RESTORED,
+    WRITE_ANYWAY,
+    FileOptions,
+    IdleRingError,
+    RenderError,
+)
+from trex_paxos.render.origins import Origin
+from trex_paxos.render.parsing import ROSTER, LostOriginError
 from trex_paxos.render.silent_rings import SilentRings
-from trex_paxos.render.words import FILTERS, UnsafeText
-from trex_paxos.runtime.files import read_file
-
-TEMPLATE_BYTES_MAX: Final = 4 << 20
-NAMES: Final = ("members", "serving", "rings", "config", "keys", "var")
-"""What a template is given."""
-Sandbox = TypeVar("Sandbox", bound=SandboxedEnvironment)
+from trex_paxos.render.words import UnsafeText
 
 
 class Facts(NamedTuple):
@@ -45,12 +46,19 @@ class Facts(NamedTuple):
     """True if a limit on reading hides a part of the cluster. Only ``rings`` are then whole."""
 
 
+class _UnusableRingsError(Exception):
+    """Rings have members, but the text lists none of them. ``whys`` has the reason for each."""
+
+    def __init__(self, whys: dict[str, str], advice: str) -> None:
+        super().__init__(next(iter(whys.values())) + advice)
+        self.whys = whys
+
+
 class _Reads:
     """What a template has read. No other change can alter the text."""
 
     def __init__(self) -> None:
         self.keys: set[str] = set()
-        self.mistaken_keys: set[str] = set()
         self.key_prefixes = {SETTING_PREFIX}
         self.prefixes: set[str] = set()
         self.serving_rings: set[str] = set()
@@ -60,8 +68,11 @@ class _Reads:
 class _Keys(Mapping[str, object]):
     """The keys that begin with ``prefix``, by the rest of their names."""
 
-    def __init__(self, entries: Mapping[str, ConfigEntry], reads: _Reads, prefix: str) -> None:
+    def __init__(
+        self, entries: Mapping[str, ConfigEntry], reads: _Reads, flags: Flags, prefix: str
+    ) -> None:
         self._entries = entries
+        self._flags = flags
         self._reads = reads
         self._prefix = str(prefix)
 
@@ -79,7 +90,7 @@ class _Keys(Mapping[str, object]):
         entry = self._entries[key]
         if isinstance(entry, BytesEntry):
             return StrictUndefined(f"the value of {key!r} is not text in UTF-8")
-        return key_text(key, entry.value, self._reads.mistaken_keys)
+        return self._flags.setting(entry.value, Origin(f"the value of {key!r}"))
 
     def get(self, key: str, default: object = Undefined) -> object:
         return self[key] if key in self or default is Undefined else default
@@ -99,13 +110,13 @@ class _Keys(Mapping[str, object]):
 class _Variables(dict[str, object]):
     """The ``var`` of a template."""
 
-    def __init__(self, values: Mapping[str, str], flag: str) -> None:
+    def __init__(self, values: Mapping[str, str], flags: Flags, option: str) -> None:
         for name, value in values.items():
-            self[name] = traced(value, Origin(f"the variable {name!r}"))
-        self._flag = flag
+            self[name] = flags.setting(value, Origin(f"the variable {name!r}"))
+        self._option = option
 
     def __missing__(self, name: str) -> Undefined:
-        return StrictUndefined(f"there is no variable {name!r}. Set it with {self._flag}")
+        return StrictUndefined(f"there is no variable {name!r}. Set it with {self._option}")
 
     def get(self, name: str, default: object = Undefined) -> object:
         return self[name] if name in self or default is Undefined else default
@@ -115,59 +126,12 @@ def load_template(options: FileOptions, source: str | None = None) -> FileTempla
     """The template of ``options``, or ``source`` in its place. Raises :class:`RenderError`."""
     path = options.template
     return FileTemplate(
-        _read(path) if source is None else source,
+        read_source(path) if source is None else source,
         str(path),
         allow_empty=options.allow_empty,
         var=options.var,
         spell=options.spell,
     )
-
-
-def check_names(path: Path) -> None:
-    """Raise :class:`RenderError` unless the template compiles, and reads only names that exist."""
-    source = _read(path)
-    tree = _compiled(source, str(path)).environment.parse(source)
-    uses = list(tree.find_all(nodes.Name))
-    # Jinja2 also reports a name that the template defines inside an `if`.
-    known = {*NAMES, *(use.name for use in uses if use.ctx == "store")}
-    known.update(macro.name for macro in tree.find_all(nodes.Macro))
-    unknown = meta.find_undeclared_variables(tree) - known
-    for use in uses:
-        if use.name in unknown:
-            nearest = get_close_matches(use.name, known, n=1)
-            advice = f"Did you mean {nearest[0]}?" if nearest else f"Use one of: {', '.join(NAMES)}"
-            raise RenderError(f"{path}, line {use.lineno}: {use.name!r} is unknown. {advice}")
-
-
-def _read(path: Path) -> str:
-    try:
-        return read_file(path, TEMPLATE_BYTES_MAX).decode("utf-8-sig")
-    except OSError as error:
-        raise RenderError(f"{path} cannot be read: {error.strerror or error}") from error
-    except UnicodeDecodeError:
-        raise RenderError(f"{path} is not text in UTF-8") from None
-
-
-def _sandbox(kind: type[Sandbox]) -> Sandbox:
-    sandbox = kind(undefined=StrictUndefined, keep_trailing_newline=True)
-    sandbox.policies["json.dumps_kwargs"] = {"sort_keys": True, "default": _for_json}
-    sandbox.tests["none"] = lambda value: value is None or isinstance(value, Absent)
-    sandbox.filters.update(FILTERS | PARSERS)
-    return sandbox
-
-
-def _compiled(source: str, name: str) -> Template:
-    sandbox = _sandbox(SandboxedEnvironment)
-    try:
-        tree = sandbox.parse(source)
-        if uses_parsers(tree):  # no other template needs to pay for the tracing
-            return _sandbox(TracingSandbox).template_of(tree)
-        return sandbox.from_string(source)
-    except TemplateSyntaxError as error:
-        why = f"{name}, line {error.lineno}: {error.message}".removesuffix(".")
-        raise RenderError(f"{why}. Templates use Jinja2 syntax") from error
-    except (SyntaxError, RecursionError) as error:  # Python's own limits
-        raise RenderError(f"{name} cannot be compiled: {error}") from error
 
 
 class FileTemplate:
@@ -182,7 +146,7 @@ class FileTemplate:
         var: Mapping[str, str] | None = None,
         spell: Callable[[str], str] = str,
     ) -> None:
-        self._template = self._newest = _compiled(source, name)
+        self._compiled = self._newest = Compiled(source, name)
         self.source: Final = source
         self._var = var or {}
         self._name = name
@@ -190,28 +154,31 @@ class FileTemplate:
         self._allow_empty = allow_empty
         self._reads = _Reads()
         self._silent_rings = SilentRings()
-        self._roster = Roster()
+        self._flags = Flags()
+        self._roster = Roster(self._flags)
+        self._left_out_earlier: dict[str, str] = {}
+        """The members that were left out before their ring got its last members instead."""
+        self._empty = EmptyRings()
         self._by_ring: dict[str, list[Member]] = {}
-        self._idle_ring = ""
         self._stand_ins: dict[str, Sequence[Member]] = {}
-        """The members that idle rings get in a text that is only compared."""
+        """The members that restored rings get in a text that is only compared."""
         self._missed: dict[str, dict[str, Member]] = {}
         """By ring, the members that are missed since a restore; none while the ring serves."""
 
     @property
     def rings(self) -> Mapping[str, Sequence[Member]]:
         """The rings that the last text is made of."""
-        return self._reads.rings
+        return self._reads.rings | self._empty.members
 
     @property
     def left_out(self) -> dict[str, str]:
         """The members that the last text lacks, each with the reason."""
-        return self._roster.left_out
+        return self._left_out_earlier | self._roster.left_out
 
     @property
-    def mistaken_keys(self) -> set[str]:
-        """The keys that say false, but that the last text has taken for true."""
-        return self._reads.mistaken_keys
+    def reads_keys(self) -> bool:
+        """True if the template of the last text can read keys."""
+        return self._compiled.reads_keys
 
     @property
     def has_only_restored_rings(self) -> bool:
@@ -238,7 +205,7 @@ class FileTemplate:
         """Make the next text from the template at ``path``. Raises :class:`RenderError`."""
         if not os.path.isfile(path):  # noqa: PTH113 - it raises nothing
             raise RenderError(f"{path} is missing, or is a pipe, which can be read only once")
-        self._newest = _compiled(_read(path), self._name)
+        self._newest = Compiled(read_source(path), self._name)
 
     def depends_on(self, change: Change) -> bool:
         """True if ``change`` may alter the last result of :meth:`text`."""
@@ -247,23 +214,45 @@ class FileTemplate:
             return key in reads.keys or key.startswith(tuple(reads.key_prefixes))
         return change.kind == "member" and key.startswith(tuple(reads.prefixes))
 
-    def text(self, facts: Facts) -> bytes:
-        """The content of the file. Raises :class:`RenderError`."""
-        self._template = self._newest  # another thread may call read_again meanwhile
-        self._reads, self._roster, self._by_ring = _Reads(), Roster(), {}
-        while True:  # each further run has fewer members
-            known = len(self.left_out)
+    def text(self, facts: Facts, empty: EmptyRings | None = None) -> bytes:
+        """The content of the file. ``empty`` supplies the last members of empty rings, and
+        afterwards says which rings those were. Raises :class:`RenderError`."""
+        self._compiled = self._newest  # another thread may call read_again meanwhile
+        self._reads, self._flags, self._by_ring = _Reads(), Flags(), {}
+        self._empty, self._left_out_earlier = empty or EmptyRings(), {}
+        while True:  # each further attempt knows of more flags or unusable rings, or traces
             try:
-                text = self._run(facts)
-                if len(self.left_out) == known:
+                text = self._attempt(facts)
+                if not self._flags.learn():
                     self._refuse_filtered_out(facts, text)
                     return text
+            except LostOriginError:
+                self._compiled.trace()
             except Exception as error:  # a template can raise anything
-                if len(self.left_out) == known:
-                    self._blame_member(str(error))
-                if len(self.left_out) == known:
+                if self._flags.learn():  # the error may be in a branch that a flag turns off
+                    continue
+                if not isinstance(error, _UnusableRingsError) or not self._empty.learn(error.whys):
                     kind = IdleRingError if isinstance(error, IdleRingError) else RenderError
                     raise kind(f"{self._place_of(error)}: {error}") from error
+                self._left_out_earlier = self.left_out
+
+    def _attempt(self, facts: Facts) -> bytes:
+        """Run the template until it leaves out no further member."""
+        self._roster = Roster(self._flags)
+        self._reads.rings, self._reads.serving_rings, self._empty.rings = {}, set(), {}
+        self._flags.begin_attempt()
+        left_out = self._roster.left_out
+        while True:  # each further run has fewer members
+            known = len(left_out)
+            try:
+                text = self._run(facts)
+                if len(left_out) == known:
+                    return text
+            except Exception as error:
+                if len(left_out) == known:
+                    self._blame_member(str(error))
+                if len(left_out) == known:
+                    raise
 
     def _blame_member(self, error: str) -> None:
         """Leave a member out if ``error`` names a type that only a member's text can have."""
@@ -275,58 +264,45 @@ class FileTemplate:
                 origin.refuse("has JSON of a different type than the template needs")
                 return
 
-    def differs_only_in_idle_rings(
-        self, facts: Facts, kept: bytes | None, rings: Mapping[str, Sequence[Member]]
-    ) -> bool:
-        """After an :class:`IdleRingError`: true if the text would still be ``kept``, had the idle
-        rings the members that they have in ``rings``. Then no other change is missing."""
-        try:
-            while self._idle_ring not in self._stand_ins:  # each further run has another ring
-                self._stand_ins[self._idle_ring] = rings.get(self._idle_ring, [])
-                with suppress(RenderError):
-                    if self.text(facts) == kept:
-                        return True
-            # Without a record of its rings, a file is trusted only if all of them are idle.
-            return all(each in self._stand_ins and each not in rings for each in self.rings)
-        finally:
-            self._stand_ins = {}
-
     def _refuse_filtered_out(self, facts: Facts, text: bytes) -> None:
         """A list is also empty if the template's own filter, say for a zone, leaves no member."""
         if self._allow_empty:
             return
-        for ring in sorted(self._reads.serving_rings - self._stand_ins.keys()):
-            without = None
+        whys, empty_rings = {}, self._empty.rings
+        for ring in sorted(self._reads.serving_rings - self._empty.without_members):
+            without, self._empty.rings = None, dict(empty_rings)
             with suppress(Exception):  # a template that fails without members has used them
                 without = self._run(facts, emptied_ring=ring)
             if without == text:
-                self._refuse_empty(f"the template's output for serving({ring!r})")
+                whys[ring] = self._why_empty(f"the template's output for serving({ring!r})")
+        self._empty.rings = empty_rings  # those runs may have read other rings
+        if whys:
+            raise _UnusableRingsError(whys, self._spell(WRITE_ANYWAY))
 
     def _run(self, facts: Facts, emptied_ring: str | None = None) -> bytes:
         def members(ring: str = "") -> list[TemplateMember]:
-            return self._listed(self._ring(facts, ring), f"members({ring!r})", ring)
+            return self._list(facts, ring, "members", lambda everybody: everybody)
 
         def serving(ring: str = "") -> list[TemplateMember]:
             if ring == emptied_ring:
                 return []
-            everybody = self._ring(facts, ring)
             self._reads.serving_rings.add(ring)
-            return self._listed(serving_among(everybody).members, f"serving({ring!r})", ring)
+            return self._list(facts, ring, "serving", lambda each: serving_among(each).members)
 
         def keys(prefix: str) -> _Keys:
-            return _Keys(facts.config, self._reads, prefix)
+            return _Keys(facts.config, self._reads, self._flags, prefix)
 
-        text = self._template.render(
+        text = self._compiled.template.render(
             {ROSTER: self._roster},
             members=members,
             serving=serving,
             rings=lambda: list(facts.rings),
             config=keys(""),
             keys=keys,
-            var=_Variables(self._var, self._spell("--var")),
+            var=_Variables(self._var, self._flags, self._spell("--var")),
         )
-        if not text.strip():
-            self._refuse_empty("the text")
+        if not text.strip() and not self._allow_empty and not self._empty.without_members:
+            raise RenderError(self._why_empty("the text") + self._spell(WRITE_ANYWAY))
         return text.encode()
 
     def _ring(self, facts: Facts, ring: str) -> Sequence[Member]:
@@ -343,41 +319,52 @@ class FileTemplate:
             for member in facts.members.values():
                 self._by_ring.setdefault(ring_name_of(rings, member.id), []).append(member)
         found = self._by_ring.get(name, [])
-        if ring not in self.rings:  # once for each text
+        if ring not in self._reads.rings:  # once for each attempt
             self._missed[ring] = _missed_among(found, self._missed.get(ring, {}))
         whole = self._silent_rings.whole(name, found)
         self._reads.rings[ring] = self._stand_ins.get(ring, whole)
         return self._reads.rings[ring]
 
-    def _listed(self, members: Sequence[Member], call: str, ring: str) -> list[TemplateMember]:
+    def _list(self, facts: Facts, ring: str, function: str, select: Select) -> list[TemplateMember]:
+        """The result of the template's call of ``function``, which lists what ``select`` picks."""
+        everybody, call = self._ring(facts, ring), f"{function}({ring!r})"
+        members = select(everybody)
+        if not self._allow_empty and (not members or ring in self._empty.unusable):
+            problem = self._problem_of(ring, call, everybody)
+            members = self._empty.stand_in(
+                ring, everybody, select, problem, is_restored=bool(self._missed[ring])
+            )
         listed = [
             TemplateMember(member, self._roster)
             for member in sorted(members, key=lambda member: member.id)
-            if member.id not in self.left_out
+            if member.id not in self._roster.left_out
         ]
-        if ring in self._stand_ins:
-            return listed
-        if not listed:
-            is_idle = not members and not any(map(_is_meant_to_serve, self.rings[ring]))
-            if is_idle:
-                self._idle_ring = ring
-                if self._missed[ring] and not self._allow_empty:
-                    raise IdleRingError(f"{call} is empty. {RESTORED}")
-            self._refuse_empty(call, IdleRingError if is_idle else RenderError)
+        if members and not listed and not self._allow_empty:
+            raise _UnusableRingsError({ring: self._why_empty(call)}, self._spell(WRITE_ANYWAY))
         return listed
 
-    def _refuse_empty(self, what: str, kind: type[RenderError] = RenderError) -> None:
-        if not self._allow_empty:
-            why = f"{what} is empty"
-            if self.left_out:
-                member, cause = min(self.left_out.items())
-                why += f". Members were left out, such as {member!r}: {cause}"
-                why += ". Correct the members or the template"
-            raise kind(why + self._spell(". To write the file anyway, use --allow-empty"))
+    def _problem_of(self, ring: str, call: str, everybody: Sequence[Member]) -> RenderError:
+        advice = self._spell(WRITE_ANYWAY)
+        if why := self._empty.unusable.get(ring):
+            return RenderError(why + advice)
+        if any(map(_is_meant_to_serve, everybody)):
+            return RenderError(f"{call} is empty{advice}")
+        return IdleRingError(
+            f"{call} is empty" + (f". {RESTORED}" if self._missed[ring] else advice)
+        )
+
+    def _why_empty(self, what: str) -> str:
+        why = f"{what} is empty"
+        if self._roster.left_out:
+            member, cause = min(self._roster.left_out.items())
+            why += f". Members were left out, such as {member!r}: {cause}"
+            why += ". Correct the members or the template"
+        return why
 
     def _place_of(self, error: Exception) -> str:
         frames = traceback.extract_tb(error.__traceback__)
-        lines = [frame.lineno for frame in frames if frame.filename == self._template.filename]
+        filename = self._compiled.template.filename
+        lines = [frame.lineno for frame in frames if frame.filename == filename]
         return f"{self._name}, line {lines[-1]}" if lines else self._name
 
 
@@ -388,16 +375,3 @@ def _missed_among(ring: Sequence[Member], before: Mapping[str, Member]) -> dict[
 
 def _is_meant_to_serve(member: Member) -> bool:
     return condition_of(member).why in ("silent", "failing", "standby")
-
-
-def _for_json(value: object) -> object:
-    """What the filter ``tojson`` writes for a value that JSON does not know."""
-    if isinstance(value, Absent):
-        return None
-    if isinstance(value, Undefined):
-        return str(value)  # raises the error that names what is missing
-    if isinstance(value, UnsafeText):
-        return str(value)  # leaves the member out
-    if isinstance(value, Mapping):
-        return dict(value)
-    raise TypeError(f"tojson cannot write a {type(value).__name__}. Put `| list` before it")

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
-from trex_paxos.runtime.portable import sync_data, sync_file
+from trex_paxos.runtime.portable import acl_of, set_acl, sync_data, sync_file
 
 SECTOR_BYTES: Final = 512
 """A disk writes this much wholly or not at all."""
@@ -85,19 +85,25 @@ def write_whole(
     *,
     mode: int = 0o600,
     like: os.stat_result | None = None,
+    acl: bytes | None = None,
     only_writer: bool = False,
     synced: bool = True,
 ) -> int:
     """Create or replace a file in one step. Returns the size in bytes once the file is on the disk.
 
-    The file gets ``mode`` less the umask, or the owner, group and mode of ``like``. With
-    ``only_writer``, the temporary file always has the same name, so crashes do not pile such files
-    up. ``synced=False`` does not wait for the disk, and is for a file that is written every few
-    seconds and that no start reads. Raises ``FileExistsError`` if ``path`` is something else than a
-    regular file.
+    The file gets ``mode`` less the umask, or the owner, group and mode of ``like``. With ``like``,
+    it also gets ``acl``, which defaults to the ACL of the replaced file. Otherwise the group would
+    gain the rights of the ACL's mask, which are the mode's group bits.
+
+    With ``only_writer``, the temporary file always has the same name, so crashes do not pile such
+    files up. ``synced=False`` does not wait for the disk, and is for a file that is written every
+    few seconds and that no start reads. Raises ``FileExistsError`` if ``path`` is something else
+    than a regular file.
     """
     if path.exists() and not path.is_file():
         raise FileExistsError(errno.EEXIST, "it exists, but is not a regular file", str(path))
+    if like is not None and acl is None and path.exists():
+        acl = acl_of(path)
     draft = only_writers_draft(path) if only_writer else _draft(path, f".{os.urandom(4).hex()}")
     try:
         if only_writer:
@@ -106,6 +112,7 @@ def write_whole(
             try:
                 if like is not None:
                     os.fchown(file.fileno(), like.st_uid, like.st_gid)
+                    set_acl(file.fileno(), acl or b"")
                     os.fchmod(file.fileno(), like.st_mode & 0o777)
                 steps = SyncedSteps(file.write, lambda: sync_data(file.fileno()))
                 write = steps.add if synced else file.write

@@ -17,6 +17,7 @@ import sys
 import termios
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 IS_LINUX: Final = sys.platform == "linux"
@@ -36,6 +37,8 @@ _XUCRED: Final = struct.Struct("2Ih16I")
 _SOL_LOCAL, _LOCAL_PEERCRED = 0, 1
 _TCP_INFO: Final = struct.Struct("120xQ")
 """The layout of Linux's ``tcp_info``, up to the number of acknowledged bytes."""
+_ACL: Final = "system.posix_acl_access"
+_NO_ACL: Final = (errno.ENODATA, errno.EOPNOTSUPP)
 SLEEPLESS_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """The monotonic clock that keeps running while the machine sleeps."""
 
@@ -59,6 +62,28 @@ def sync_data(fd: int) -> None:
         os.fdatasync(fd)
     else:
         sync_file(fd)
+
+
+def acl_of(path: Path) -> bytes:
+    """The POSIX ACL of a file. Empty if the file has none, and outside Linux."""
+    try:
+        return os.getxattr(path, _ACL) if IS_LINUX else b""
+    except OSError as error:
+        if error.errno in _NO_ACL:
+            return b""
+        raise
+
+
+def set_acl(fd: int, acl: bytes) -> None:
+    """Give a file an ACL from :func:`acl_of`, in place of any that it inherited."""
+    try:
+        if acl:
+            os.setxattr(fd, _ACL, acl)
+        elif IS_LINUX:
+            os.removexattr(fd, _ACL)
+    except OSError as error:
+        if acl or error.errno not in _NO_ACL:
+            raise
 
 
 def reserve(fd: int, size_bytes: int) -> None:

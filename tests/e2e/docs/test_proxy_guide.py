@@ -195,13 +195,11 @@ def assert_accepted(program, text, file):
         assert ran.stdout == f"# configuration file {file}:\n{text}\n"
 
 
-@pytest.mark.skipif(not shutil.which("nginx"), reason="nginx is not on the PATH")
-def test_nginx_takes_the_advice_for_a_service_without_servers(tmp_path):
-    (advice,) = re.findall(r"`({%- else %}[^`]+)`", PAGE.read_text())
-    source = PROXIES["nginx"].template.replace("{%- endfor %}", advice + "{%- endfor %}")
+def test_the_proxy_accepts_a_ring_without_servers(program, tmp_path):
     with closing(PortBlock()) as block:
-        template = FileTemplate(with_ports(source, block.ports), "nginx", allow_empty=True)
-        assert_accepted("nginx", template.text(facts()).decode(), tmp_path / "nginx.conf")
+        source = with_ports(PROXIES[program].template, block.ports)
+        template = FileTemplate(source, program, allow_empty=True)
+        assert_accepted(program, template.text(facts()).decode(), tmp_path / PROXIES[program].file)
 
 
 @pytest.mark.parametrize("prints_all", [False, True], ids=["as-printed", "with-attributes"])
@@ -215,6 +213,7 @@ def test_drawn_members_never_change_the_meaning_of_a_file(program, prints_all, t
     with closing(PortBlock()) as block:  # nginx's check binds the port
         source = with_ports(source, block.ports)
         without_servers = FileTemplate(source, program, allow_empty=True).text(facts()).decode()
+        without_servers = re.sub(r".* down;.*\n", "", without_servers)  # nginx's placeholder
         template = FileTemplate(source, program)
         for seed in range(5):
             draw = random.Random(seed)

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.e2e
 
 DEPLOY = README.parent / "deploy"
 UNIT = (DEPLOY / "trex-proxy-agent.service").read_text()
-*_, NGINX, HAPROXY, START, CHANGE, _ = blocks("sh", PAGE)
+*_, NGINX, HAPROXY, START, CHANGE, _, _ = blocks("sh", PAGE)
 BLOCKS = {"nginx": NGINX, "haproxy": HAPROXY}
 STARTS = {
     "nginx": "nginx -p . -c nginx.conf -g 'daemon off;' &",

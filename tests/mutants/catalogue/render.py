@@ -2,6 +2,8 @@
 
 from tests.mutants.tree import one
 
+EMPTY_RINGS = "src/trex_paxos/render/empty_rings.py"
+PERMISSIONS = "src/trex_paxos/render/permissions.py"
 MEMBERS = "src/trex_paxos/render/members.py"
 PARSING = "src/trex_paxos/render/parsing.py"
 SOURCES = "src/trex_paxos/render/sources.py"
@@ -9,6 +11,8 @@ TEMPLATE = "src/trex_paxos/render/template.py"
 WORDS = "src/trex_paxos/render/words.py"
 OF_TEMPLATE = "render/test_template.py::test_"
 OF_FOLLOWING = "render/test_following.py::test_"
+OF_EMPTY = "render/test_empty_rings.py::test_"
+OF_PERMISSIONS = "render/test_permissions.py::test_"
 NO_PATH = OF_TEMPLATE + "no_path_leads_to_text_that_is_no_word"
 NO_JSON_PATH = "render/test_filters.py::test_json_brings_only_plain_words_into_a_file"
 TEXT = "a member's text stays text"
@@ -47,9 +51,9 @@ MUTANTS = (
     one(
         "render-no-sandbox",
         TEXT,
-        TEMPLATE,
-        "jinja2.sandbox import ",
-        "jinja2 import Environment as ",
+        "src/trex_paxos/render/compiling.py",
+        "    sandbox.set_filters(",
+        "    sandbox.is_safe_attribute = lambda *_: True\n    sandbox.set_filters(",
         OF_TEMPLATE + "the_sandbox_hides_the_row",
     ),
     one(
@@ -64,9 +68,41 @@ MUTANTS = (
         "render-empty-list",
         "an empty list replaces no file",
         TEMPLATE,
-        "if not listed:",
-        "if not members:",
+        "if members and not listed and",
+        "if False and",
         OF_TEMPLATE + "an_empty_list_must_be_allowed",
+    ),
+    one(
+        "render-keeps-standby",
+        "a demoted primary leaves the file",
+        EMPTY_RINGS,
+        "if others or not self._keeps_standby:",
+        "if others:",
+        OF_EMPTY + "a_member_on_standby_is_dropped_and_does_not_return",
+    ),
+    one(
+        "render-empty-unchecked",
+        "only a check lets a ring without last members be empty",
+        EMPTY_RINGS,
+        "not has_check or ",
+        "",
+        OF_EMPTY + "a_ring_without_last_members_needs_a_check_that_accepts_it",
+    ),
+    one(
+        "render-keys-for-all",
+        "other users cannot read a new file with keys",
+        PERMISSIONS,
+        "MODE_WITH_KEYS if has_keys else 0o666",
+        "0o666",
+        OF_PERMISSIONS + "a_new_file_with_keys_is_hidden_from_other_users",
+    ),
+    one(
+        "render-drops-acl",
+        "a replaced file keeps its ACL",
+        PERMISSIONS,
+        "acl=old.acl, ",
+        "",
+        OF_PERMISSIONS + "the_acl_stays_also_in_a_new_release",
     ),
     one(
         "render-follows-silence",

@@ -1,0 +1,102 @@
+"""Reads and compiles the source of a template."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from difflib import get_close_matches
+from pathlib import Path
+from typing import Final, TypeVar
+
+from jinja2 import StrictUndefined, Template, TemplateSyntaxError, Undefined, meta, nodes
+
+from trex_paxos.render.flags import FlagSandbox
+from trex_paxos.render.options import RenderError
+from trex_paxos.render.origins import Absent, TracingSandbox
+from trex_paxos.render.parsing import NUMBERS, PARSERS, uses_parsers
+from trex_paxos.render.words import FILTERS, UnsafeText
+from trex_paxos.runtime.files import read_file
+
+TEMPLATE_BYTES_MAX: Final = 4 << 20
+NAMES: Final = ("members", "serving", "rings", "config", "keys", "var")
+"""What a template is given."""
+Sandbox = TypeVar("Sandbox", bound=FlagSandbox)
+
+
+class _TracingFlagSandbox(TracingSandbox, FlagSandbox):
+    pass
+
+
+class Compiled:
+    """The template ``source``, which errors call ``name``. Raises :class:`RenderError`."""
+
+    def __init__(self, source: str, name: str) -> None:
+        self._source = source
+        sandbox = _sandbox(FlagSandbox)
+        try:
+            tree = sandbox.parse(source)
+            # Not what one run reads: a file's mode is chosen once, and a later run may read more.
+            self.reads_keys: Final = any(
+                use.name in ("config", "keys") for use in tree.find_all(nodes.Name)
+            )
+            self.template: Template
+            if uses_parsers(tree):  # no other template needs to pay for the tracing
+                self.trace()
+            else:
+                self.template = sandbox.from_string(tree)
+        except TemplateSyntaxError as error:
+            why = f"{name}, line {error.lineno}: {error.message}".removesuffix(".")
+            raise RenderError(f"{why}. Templates use Jinja2 syntax") from error
+        except (SyntaxError, RecursionError) as error:  # Python's own limits
+            raise RenderError(f"{name} cannot be compiled: {error}") from error
+
+    def trace(self) -> None:
+        """From now on, pass the origins of values on through filters, methods and operators."""
+        sandbox = _sandbox(_TracingFlagSandbox)
+        self.template = sandbox.template_of(sandbox.parse(self._source))
+
+
+def _sandbox(kind: type[Sandbox]) -> Sandbox:
+    sandbox = kind(undefined=StrictUndefined, keep_trailing_newline=True)
+    sandbox.policies["json.dumps_kwargs"] = {"sort_keys": True, "default": _for_json}
+    sandbox.tests["none"] = lambda value: value is None or isinstance(value, Absent)
+    sandbox.set_filters(FILTERS | PARSERS | NUMBERS)
+    return sandbox
+
+
+def _for_json(value: object) -> object:
+    """What the filter ``tojson`` writes for a value that JSON does not know."""
+    if isinstance(value, Absent):
+        return None
+    if isinstance(value, Undefined):
+        return str(value)  # raises the error that names what is missing
+    if isinstance(value, UnsafeText):
+        return str(value)  # leaves the member out
+    if isinstance(value, Mapping):
+        return dict(value)
+    raise TypeError(f"tojson cannot write a {type(value).__name__}. Put `| list` before it")
+
+
+def check_names(path: Path) -> None:
+    """Raise :class:`RenderError` unless the template compiles, and reads only names that exist."""
+    source = read_source(path)
+    tree = Compiled(source, str(path)).template.environment.parse(source)
+    uses = list(tree.find_all(nodes.Name))
+    # Jinja2 also reports a name that the template defines inside an `if`.
+    known = {*NAMES, *(use.name for use in uses if use.ctx == "store")}
+    known.update(macro.name for macro in tree.find_all(nodes.Macro))
+    unknown = meta.find_undeclared_variables(tree) - known
+    for use in uses:
+        if use.name in unknown:
+            nearest = get_close_matches(use.name, known, n=1)
+            advice = f"Did you mean {nearest[0]}?" if nearest else f"Use one of: {', '.join(NAMES)}"
+            raise RenderError(f"{path}, line {use.lineno}: {use.name!r} is unknown. {advice}")
+
+
+def read_source(path: Path) -> str:
+    """The text of the template at ``path``. Raises :class:`RenderError`."""
+    try:
+        return read_file(path, TEMPLATE_BYTES_MAX).decode("utf-8-sig")
+    except OSError as error:
+        raise RenderError(f"{path} cannot be read: {error.strerror or error}") from error
+    except UnicodeDecodeError:
+        raise RenderError(f"{path} is not text in UTF-8") from None

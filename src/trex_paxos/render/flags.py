@@ -1,0 +1,145 @@
+"""Makes text such as ``false`` count as false in a template's tests.
+
+In Jinja2, only an empty string is false. But a template may also test that a value is present, and
+then use it: ``{% if tokens %}server_tokens {{ tokens }};{% endif %}``. There, ``off`` must count as
+true. So such text starts out as true, and the template's run is observed. Text that the run tested,
+but did not print or pass to a filter or method, is a *flag*. The template then runs again, with its
+flags counting as false.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Hashable, Mapping
+from functools import wraps
+from typing import Any, Final
+
+from jinja2.runtime import Context
+from jinja2.sandbox import SandboxedEnvironment
+
+from trex_paxos.render.origins import Origin, Text, with_origin
+
+# ruff: noqa: SLF001 - the underscores are meant for templates
+# ruff: noqa: ANN401 - a template can pass any value
+
+TRUE: Final = ("true", "yes", "on", "1")
+FALSE: Final = ("false", "no", "off", "0")
+_NOT_USES: Final = ("bool", "default", "d")
+"""The filters that leave a flag a flag. ``default`` only passes it on."""
+
+
+class Flags:
+    """What the runs for one text have done with text that means false."""
+
+    def __init__(self) -> None:
+        self.known: set[Hashable] = set()
+        self.tested: set[Hashable] = set()
+        self.used: set[Hashable] = set()
+
+    def begin_attempt(self) -> None:
+        """Forget all but the known flags."""
+        self.tested.clear()
+        self.used.clear()
+
+    def learn(self) -> bool:
+        """True if the last attempt has shown new flags, and so must be repeated."""
+        new = self.tested - self.used - self.known
+        self.known |= new
+        return bool(new)
+
+    def setting(self, text: str, origin: Origin) -> str:
+        """The ``text`` of a key or a variable, as a template gets it."""
+        if isinstance(text, str) and text.strip().lower() in FALSE:
+            return self.false_text(text, origin, origin.name)
+        return with_origin(Text(text), origin) if isinstance(text, str) else text
+
+    def false_text(self, text: str, origin: Origin, name: Hashable) -> str:
+        """``text``, which means false. ``name`` tells it from other values in later runs."""
+        value = _FalseText(text)
+        value._flags, value._name = self, name
+        return with_origin(value, origin)
+
+
+class _FalseText(Text):
+    """Text that means false. It reports each test, and each way in which Python can print it."""
+
+    _flags = Flags()  # for the copies that some filters make, which stay true
+    _name: Hashable = None
+
+    def __bool__(self) -> bool:
+        self._flags.tested.add(self._name)
+        return self._name not in self._flags.known
+
+    def __str__(self) -> str:
+        _note_use(self)
+        return super().__str__()
+
+    def __repr__(self) -> str:
+        return repr(str(self))
+
+    def __format__(self, spec: str) -> str:
+        return format(str(self), spec)
+
+    def __add__(self, other: str) -> str:
+        return str(self) + other
+
+    def __radd__(self, other: str) -> str:
+        return other + str(self)
+
+    def encode(self, *args: Any, **options: Any) -> bytes:
+        return str(self).encode(*args, **options)
+
+    def __getitem__(self, index: Any) -> str:
+        _note_use(self)
+        return super().__getitem__(index)
+
+
+def _note_use(*values: object) -> None:
+    for value in values:
+        if isinstance(value, _FalseText):
+            value._flags.used.add(value._name)
+
+
+def _note_use_within(value: object) -> None:
+    if isinstance(value, dict):
+        value = [*value, *value.values()]
+    if isinstance(value, list | tuple):
+        for part in value:
+            _note_use_within(part)
+    _note_use(value)
+
+
+def _noting_uses(function: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(function)
+    def apply(*args: Any, **options: Any) -> Any:
+        _note_use(*args, *options.values())
+        return function(*args, **options)
+
+    return apply
+
+
+def _dumps(value: object, default: Callable[[object], object], **options: Any) -> str:
+    def converted(other: object) -> object:
+        _note_use_within(result := default(other))
+        return result
+
+    _note_use_within(value)
+    return json.dumps(value, default=converted, **options)
+
+
+class FlagSandbox(SandboxedEnvironment):
+    """Notes the uses that text cannot notice itself, because C code reads its characters."""
+
+    def set_filters(self, filters: Mapping[str, Callable[..., Any]]) -> None:
+        """Add ``filters`` to Jinja2's own. Call this once."""
+        self.policies["json.dumps_function"] = _dumps
+        self.filters = {
+            name: each if name in _NOT_USES else _noting_uses(each)
+            for name, each in {**self.filters, **filters}.items()
+        }
+
+    def call(self, context: Context, function: Any, /, *args: Any, **options: Any) -> Any:
+        """Call a method or a macro."""
+        if isinstance(owner := getattr(function, "__self__", None), str):
+            _note_use_within([owner, args])
+        return super().call(context, function, *args, **options)
