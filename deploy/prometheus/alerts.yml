@@ -192,7 +192,7 @@ groups:
           severity: warning
         annotations:
           summary: Clients reach voter {{ $labels.instance }} only through other voters
-          description: Their requests still succeed. Possible causes are a firewall, a missing route, and a host name that resolves to another address. Check the connection from the clients' machines to this voter's client_port.
+          description: Their requests still succeed. Possible causes are packet loss, a busy machine, a firewall, a missing route, and a host name that resolves to another address. Check the connection from the clients' machines to this voter's client_port.
       # Revoking a certificate closes its connections once. Only a program that keeps trying counts.
       - alert: TrexRevokedCertificateInUse
         expr: sum by (cluster) (increase(trex_reject_total{reason="revoked"}[4m])) > 0

@@ -377,7 +377,7 @@ tests:
           - exp_labels: {severity: warning, instance: v1}
             exp_annotations:
               summary: Clients reach voter v1 only through other voters
-              description: Their requests still succeed. Possible causes are a firewall, a missing route, and a host name that resolves to another address. Check the connection from the clients' machines to this voter's client_port.
+              description: Their requests still succeed. Possible causes are packet loss, a busy machine, a firewall, a missing route, and a host name that resolves to another address. Check the connection from the clients' machines to this voter's client_port.
       - eval_time: 11m
         alertname: TrexClientsRelayed
   - name: leases end late for a while

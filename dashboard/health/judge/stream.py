@@ -25,8 +25,9 @@ from trex_paxos.dashboard.health.finding import Finding, unchecked, well
 
 NOT_ALLOWED: Final = "not checked: this certificate may not receive the stream"
 ARCHIVE_CAUSES: Final = (
-    "Possible causes are an archive process that hangs, a wrong host or archive_port, and a "
-    "firewall. Read the voter's log. Restarting a voter also restarts its archive."
+    "Possible causes are an archive process that hangs, packet loss, a busy machine, a wrong host "
+    "or archive_port, and a firewall. Read the voter's log. Restarting a voter also restarts its "
+    "archive."
 )
 
 

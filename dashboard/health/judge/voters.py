@@ -262,8 +262,9 @@ def relays(evidence: Evidence) -> Iterator[Finding]:
             continue
         subject, where = f"voter {reply.voter}", reply.address or "its client_port"
         advice = (
-            "Requests still succeed. Possible causes are a firewall, a missing route, and a host "
-            f"name that resolves to another address. Check the connection to {where}"
+            "Requests still succeed. Possible causes are packet loss, a busy machine, a firewall, "
+            "a missing route, and a host name that resolves to another address. Check the "
+            f"connection to {where}"
         )
         if status.relayed_by:
             yield Finding(
