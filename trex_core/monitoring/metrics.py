@@ -667,6 +667,22 @@ LISTENER: Final = (
     ),
 )
 
+CLIENT: Final = (
+    Metric(
+        "trex_client_failures_total",
+        "counter",
+        "Requests to the voters that timed out, or whose certificate was revoked or had expired",
+        lambda failures, _: failures[0],
+    ),
+    Metric(
+        "trex_client_recent_failures",
+        "gauge",
+        "Requests that failed in one of those ways in the last minute",
+        lambda failures, _: failures[1],
+    ),
+)
+"""The metrics of a program's clients, computed from the total and the recent failures."""
+
 RINGS: Final = (
     Metric(
         "trex_ring_nodes",

@@ -29,6 +29,7 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.voters.driver.connection_state import StateRecord
 from trex_paxos.voters.driver.deadlines import loop_time
+from trex_paxos.voters.driver.failures import FAILURES
 from trex_paxos.voters.driver.fleet import Fleet
 
 _READS: Final = (
@@ -41,6 +42,9 @@ _READS: Final = (
     StatusRequest,
 )
 """Requests that change nothing."""
+_HASTY_S: Final = 0.9
+"""A request that waited no longer than this for a working leader had too short a deadline, as the
+last one of a wait for a lock may have. That does not count as a failure in the metrics."""
 
 
 @dataclass(slots=True, eq=False)
@@ -87,11 +91,17 @@ class Contact:
         request only reads, this sets ``uncertain``."""
         self.uncertain |= not isinstance(request, _READS)
 
+    def timed_out(self, since: float) -> None:
+        """Record that a request which has waited from ``since`` got no response."""
+        if not self.closed and (not self.has_leader or loop_time() - since > _HASTY_S):
+            FAILURES.add()
+
     def not_done(self, since: float) -> TrexError:
         """The error for a request that has waited from ``since`` and surely was not proposed:
         Unauthorized if a voter refused the certificate in that time, NoQuorum if a voter was
         reachable, otherwise Unavailable.
         """
+        self.timed_out(since)
         waited_s = loop_time() - since
         if self.closed:
             return permanent(Unavailable("the client was closed before this request was sent"))

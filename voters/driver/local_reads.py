@@ -29,6 +29,7 @@ from trex_paxos.runtime.net.resolver import prefetch
 from trex_paxos.voters.driver.connection import _Link, _LinkLost, _refused, _TurnedAway, answer_of
 from trex_paxos.voters.driver.deadlines import Pacing, loop_time
 from trex_paxos.voters.driver.dialer import Dialer, Greet
+from trex_paxos.voters.driver.failures import FAILURES
 from trex_paxos.voters.driver.pipeline import FINAL
 from trex_paxos.voters.driver.topology import Mismatch
 
@@ -98,6 +99,8 @@ class LocalReads:
             raise _refused(read.reply)
         if read.reply is None and read.done.is_set():
             raise permanent(Unavailable("the client was closed before a voter answered"))
+        if read.reply is None:
+            FAILURES.add()
         if read.reply is None and self._answered_at >= since:
             raise Unavailable(
                 f"no answer in {deadline_s:.1f} s: the voter is busy with other requests. Retry "
@@ -145,6 +148,7 @@ class LocalReads:
                         self._trouble = f"voter {attempt.place.id} has not answered in time"
                         await self._serve(link)
                 except _TurnedAway as refusal:
+                    FAILURES.add()
                     self._take(Refusal(0, RefusalReason.UNAUTHORIZED, 0, str(refusal)))
                 except _LinkLost as lost:
                     self._trouble = f"voter {attempt.place.id}: {lost}"

@@ -14,11 +14,12 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.credentials import NotYetValidError
+from trex_paxos.core.credentials import ExpiredError, NotYetValidError
 from trex_paxos.core.monitoring.certificates import Standing
 from trex_paxos.core.wire.messages import StatusRequest
 from trex_paxos.runtime.certificate_expiry import Expiry, own_standing
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.voters.driver.failures import FAILURES
 
 LOG: Final = logging.getLogger("trex.client.certificate")
 T = TypeVar("T")
@@ -53,6 +54,9 @@ async def once_valid(make: Callable[[], T], deadline_s: float) -> T:
     ``deadline_s``, wait for that: the clock of its issuer may be a little ahead."""
     try:
         return make()
+    except ExpiredError:
+        FAILURES.add()  # a program that connects for each request gets no further
+        raise
     except NotYetValidError as error:
         wait_s = error.begins_s - time.time()
         if wait_s > deadline_s:

@@ -2,7 +2,7 @@
 
 from trex_paxos.agent.dns.reports import METRICS as DNS
 from trex_paxos.agent.port import AGENT_METRICS
-from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, RINGS, SERVICE, VOTER
+from trex_paxos.core.monitoring.metrics import CLIENT, ETCD, LISTENER, RINGS, SERVICE, VOTER
 
 
 def tables() -> str:
@@ -16,6 +16,7 @@ def tables() -> str:
         ("listener with `--etcd`", ETCD),
         ("listener in an agent", AGENT_METRICS),
         ("listener in an agent with `[dns]`", DNS),
+        ("program that calls `export_metrics`", CLIENT),
     ):
         rows = [f"| metric of a {who} | kind | meaning |", "| --- | --- | --- |"]
         for each in metrics:
