@@ -34,12 +34,18 @@ PROGRESS_KEYS: Final = 1000
 
 
 def carry_out(
-    call: Call, wanted: Mapping[str, str | bytes], prune: str | None, *, dry_run: bool
+    call: Call,
+    wanted: Mapping[str, str | bytes],
+    prune: str | None,
+    *,
+    dry_run: bool,
+    force: bool = False,
 ) -> None:
     """Show how ``wanted`` differs from the keys in the cluster, and write the difference unless
     this is a ``dry_run``. Other keys that begin with ``prune`` are removed (None: they stay). Exits
     with DIFFERENT if a dry run finds a difference, and with REFUSED if another client has changed
-    some of the keys meanwhile.
+    some of the keys meanwhile. Keys on a lease are skipped, unless ``wanted`` is empty. Without
+    ``force``, removes nothing if ``prune`` matches only part of a name.
     """
     slots: dict[str, int] = {}
     planned: tuple[Edit, ...] = ()
@@ -50,14 +56,13 @@ def carry_out(
 
     async def work(client: Client) -> None:
         nonlocal planned
-        planned = await bulk.plan(client, wanted, prune)
-        if wrong := await bulk.refusal(client, planned):
-            raise FileFaultError(f"{wrong}. Nothing was written")
-        if others := bulk.neighbours(planned, prune or ""):
-            say(
-                f"Warning: --prefix {prune!r} also matches {listed(others)}. To remove only the "
-                f"keys below it, give --prefix {f'{prune}/'!r}"
-            )
+        planned = await _checked_plan(client, wanted, prune)
+        # `trex config delete`, which wants no keys, also removes those on a lease.
+        if leased := [edit.key for edit in planned if wanted and edit.is_leased]:
+            planned = tuple(edit for edit in planned if not edit.is_leased)
+            say(bulk.skipped_note(leased))
+        if prune and not force:
+            _refuse_neighbours(planned, prune)
         unseen: OutputError | None = None
         if not call.as_json:
             try:
@@ -85,7 +90,7 @@ def carry_out(
         if unseen is not None:
             raise unseen
         if not planned:
-            say("Nothing differs")
+            say("Nothing else differs" if leased else "Nothing differs")
         elif dry_run:
             raise typer.Exit(DIFFERENT)
         else:
@@ -97,6 +102,43 @@ def carry_out(
         return f"At least {so_far()}. {COMPLETES}" if planned else "Nothing was written"
 
     call.run(work, interrupted)
+
+
+async def _checked_plan(
+    client: Client, wanted: Mapping[str, str | bytes], prune: str | None
+) -> tuple[Edit, ...]:
+    """As :func:`bulk.plan`, but raises :class:`FileFaultError` if an edit would be rejected."""
+    planned = await bulk.plan(client, wanted, prune)
+    if wrong := await bulk.refusal(client, planned):
+        raise FileFaultError(f"{wrong}. Nothing was written")
+    return planned
+
+
+def _refuse_neighbours(planned: tuple[Edit, ...], prefix: str) -> None:
+    if others := bulk.neighbours(planned, prefix):
+        raise ConfigError(
+            f"--prefix {prefix!r} also matches {listed(others)}, so nothing was changed. To remove "
+            f"only the keys below it, pass --prefix {f'{prefix}/'!r}. To remove the others too, "
+            "add --force"
+        )
+
+
+def preview_removal(call: Call, key: str) -> None:
+    """Show the removal of ``key`` as a dry run does, and exit with DIFFERENT if the key exists."""
+
+    async def work(client: Client) -> None:
+        found = await client.get(key)
+        planned = (Edit(key, found, None),) if found else ()
+        if call.as_json:
+            with reader_may_leave():
+                call.show([bulk.row(edit, {}) for edit in planned])
+        else:
+            _print_difference(planned)
+        if planned:
+            raise typer.Exit(DIFFERENT)
+        say(f"There is no key {key!r}")
+
+    call.run(work)
 
 
 def _counted(edits: tuple[Edit, ...]) -> str:

@@ -49,7 +49,7 @@ from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.rings.specs import key_fault, parts_of
 from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, KV_COMMAND_BYTES_MAX
-from trex_paxos.dashboard.fmt import not_text
+from trex_paxos.dashboard.fmt import not_text, plural
 from trex_paxos.dashboard.importers.common import KEYS as IMPORTS_PREFIX
 from trex_paxos.dashboard.keyfiles.formats import listed, quoted, toml_entry
 from trex_paxos.partitions.client import group_keys
@@ -100,6 +100,11 @@ class Edit(msgspec.Struct, frozen=True, gc=False):
         if self.found is None:
             return "added"
         return "removed" if self.value is None else "changed"
+
+    @property
+    def is_leased(self) -> bool:
+        """True if the key was on a lease when it was read."""
+        return self.found is not None and self.found.lease != 0
 
 
 class StoppedError(Exception):
@@ -313,6 +318,11 @@ def _may_prune(key: str, prefix: str) -> bool:
 
 def _means_notes(prefix: str) -> bool:
     return prefix.startswith((RESERVED_PREFIX, IMPORTS_PREFIX, PLAN_PREFIX, FETCHED_PREFIX))
+
+
+def skipped_note(leased: Sequence[str]) -> str:
+    """The message that the keys ``leased`` were skipped because they are on a lease."""
+    return f"Skipped {plural(len(leased), 'key')} on a lease: {listed(leased)}"
 
 
 def neighbours(planned: Iterable[Edit], prefix: str) -> list[str]:

@@ -12,6 +12,7 @@ import typer
 from trex_paxos.dashboard.cli import etcd_options
 from trex_paxos.dashboard.cli.common import (
     REFUSED,
+    STANDARD_INPUT,
     USAGE,
     Call,
     FromFile,
@@ -34,6 +35,33 @@ SHOWN_CHARS_MAX: Final = 1000
 
 config_app = typer.Typer(help="Read and write the key-value store.", no_args_is_help=True)
 
+DryRun = Annotated[
+    bool,
+    typer.Option(
+        "--dry-run",
+        envvar="TREX_CONFIG_DRY_RUN",
+        help="Only show what would change. Exit code: 0 if nothing would, 1 if something would, 2 "
+        "or higher after an error, like `diff`.",
+    ),
+]
+Lease = Annotated[
+    int,
+    typer.Option(
+        "--lease",
+        min=0,
+        help="Attach KEY to this lease, so that it is deleted when the lease expires. Without a "
+        "lease, KEY becomes permanent, even if it had one.",
+    ),
+]
+Force = Annotated[
+    bool,
+    typer.Option(
+        "--force",
+        help="Also remove keys in which --prefix matches only part of a name, such as app-dev/a "
+        "for the prefix app.",
+    ),
+]
+
 
 @config_app.command("put")
 @on_cluster()
@@ -44,8 +72,11 @@ def config_put(
         str | None, typer.Argument(metavar="VALUE", help="`-`: read it from standard input.")
     ] = None,
     file: FromFile = None,
+    lease: Lease = 0,
 ) -> None:
     """Write VALUE at KEY.
+
+    A value from standard input or a file may be a secret, so the output shows only its size.
 
     A VALUE that begins with a dash comes after `--`: trex config put KEY -- -5
     """
@@ -58,8 +89,8 @@ def config_put(
         )
 
     async def work(client: Client) -> None:
-        done = await client.put(key, given)
-        _show_written(call, key, given, done.slot)
+        done = await client.put(key, given, lease=lease)
+        _show_written(call, key, given, done.slot, is_argument=value not in (None, STANDARD_INPUT))
 
     call.run(work)
 
@@ -81,15 +112,21 @@ def _given(value: str | None, file: Path | None) -> str | bytes | None:
     return given
 
 
-def _show_written(call: Call, key: str, value: str | bytes | None, slot: int) -> None:
-    from trex_paxos.core.metadata.commands import entry_of
+def _show_written(
+    call: Call, key: str, value: str | bytes | None, slot: int, *, is_argument: bool
+) -> None:
+    """Show the result of a write. A value that was not an argument is shown only by its size."""
+    from trex_paxos.core.metadata.commands import text_bytes
+    from trex_paxos.dashboard.fmt import plural
 
-    if value is None:
-        call.show([{"key": key, "value": None, "slot": slot}])
-        return
-    if isinstance(value, str) and len(value) > SHOWN_CHARS_MAX and not call.as_json:
-        value = f"({len(value.encode())} bytes)"
-    _show(call, [entry_of(key, value, slot)])
+    shown: dict[str, object]
+    if value is None or (is_argument and (call.as_json or len(value) <= SHOWN_CHARS_MAX)):
+        shown = {"value": value}
+    elif call.as_json:
+        shown = {"bytes": text_bytes(value)}
+    else:
+        shown = {"value": f"({plural(text_bytes(value), 'byte')})"}
+    call.show([{"key": key, **shown, "slot": slot}])
 
 
 def _show(call: Call, entries: Iterable[ConfigEntry], empty: str = "") -> None:
@@ -146,20 +183,26 @@ def config_delete(
             metavar="PREFIX",
         ),
     ] = None,
+    dry_run: DryRun = False,
+    force: Force = False,
 ) -> None:
     """Remove KEY, or all keys that begin with --prefix PREFIX.
 
     With --prefix, the removed keys are shown as in `trex config apply`, and a key that another
     client changes meanwhile is kept. If the removal is interrupted, run the same command again to
-    continue.
+    continue. Keys on a lease are removed too.
     """
     if (key is None) == (prefix is None):
         end(USAGE, "Pass either a KEY, or --prefix PREFIX to delete all keys with that prefix")
-    if key is None:
-        from trex_paxos.dashboard.cli.edits import carry_out
+    if key is None or dry_run:
+        from trex_paxos.dashboard.cli.edits import carry_out, preview_removal, refusals
 
         _not_empty(prefix)
-        carry_out(call, {}, prefix, dry_run=False)
+        with refusals(USAGE if dry_run else REFUSED):
+            if key is None:
+                carry_out(call, {}, prefix, dry_run=dry_run, force=force)
+            else:
+                preview_removal(call, key)
         return
 
     async def work(client: Client) -> None:
@@ -176,10 +219,7 @@ def config_cas(
     key: Key,
     value: Annotated[
         str | None,
-        typer.Argument(
-            metavar="VALUE",
-            help="`-`: read it from standard input. Without VALUE and --file, the key is removed.",
-        ),
+        typer.Argument(metavar="VALUE", help="`-`: read it from standard input."),
     ] = None,
     slot: Annotated[
         int,
@@ -192,16 +232,30 @@ def config_cas(
         ),
     ] = 0,
     file: FromFile = None,
+    lease: Lease = 0,
+    delete: Annotated[
+        bool, typer.Option("--delete", help="Remove KEY instead of writing a value.")
+    ] = False,
 ) -> None:
-    """Write VALUE at KEY only if KEY has not changed since --slot.
+    """Write VALUE at KEY, or remove KEY, only if KEY has not changed since --slot.
+
+    A value from standard input or a file may be a secret, so the output shows only its size.
 
     A VALUE that begins with a dash comes after `--`: trex config cas KEY --slot 7 -- -5
     """
+    if delete and (value, file, lease) != (None, None, 0):
+        end(USAGE, "--delete removes the key, so it takes no VALUE, --file or --lease")
     given = _given(value, file)
+    if given is None and not delete:
+        end(
+            USAGE,
+            "VALUE is missing. Pass it, or `-` for standard input, or --file FILE. To remove the "
+            "key, pass --delete",
+        )
 
     async def work(client: Client) -> None:
-        done = await client.cas(key, slot, given)
-        _show_written(call, key, given, done.slot)
+        done = await client.cas(key, slot, given, lease=lease)
+        _show_written(call, key, given, done.slot, is_argument=value not in (None, STANDARD_INPUT))
 
     call.run(work)
 
@@ -223,15 +277,6 @@ async def config_list(
 # --- many keys at once --------------------------------------------------------------------------
 
 File = Annotated[Path, typer.Argument(metavar="FILE", help="`-`: read it from standard input.")]
-DryRun = Annotated[
-    bool,
-    typer.Option(
-        "--dry-run",
-        envvar="TREX_CONFIG_DRY_RUN",
-        help="Only show what would change. Exit code: 0 if nothing would, 1 if something would, 2 "
-        "or higher after an error, like `diff`.",
-    ),
-]
 
 
 @config_app.command("export")
@@ -257,8 +302,9 @@ def config_export(
 
     The cluster's internal keys (those that begin with trex/, the progress of imports, and plans of
     the ring) are left out, unless --prefix selects them. The keys of etcd's clients below
-    trex/bytes/ are included. Leases, slots and versions are not exported, and neither are the
-    owners, workers and assignments of partition groups.
+    trex/bytes/ are included. Keys on a lease are left out, because a copy would never expire. Slots
+    and versions are not exported, and neither are the owners, workers and assignments of partition
+    groups.
     """
     from trex_paxos.core.metadata.commands import text_or_bytes
     from trex_paxos.dashboard.keyfiles import bulk, formats
@@ -270,7 +316,9 @@ def config_export(
         if (note := if_readable(client, "This is all", prefix)) != "This is all":
             say(note)
         exported = bulk.exported(entries, prefix)
-        values = {each.key: text_or_bytes(each.raw) for each in exported}
+        if leased := [each.key for each in exported if each.lease]:
+            say(bulk.skipped_note(leased))
+        values = {each.key: text_or_bytes(each.raw) for each in exported if not each.lease}
         with output():
             for piece in formats.written(values, format_):
                 sys.stdout.buffer.write(piece.encode())
@@ -302,6 +350,7 @@ def config_apply(
         ),
     ] = None,
     dry_run: DryRun = False,
+    force: Force = False,
     format_: Annotated[
         str | None,
         typer.Option(
@@ -329,6 +378,8 @@ def config_apply(
     YAML aliases and merge keys are expanded, and tags such as !Ref are rejected. In a .env file,
     ${NAME} expands to the value from an earlier line, except in single quotes. In a .properties
     file, dots in keys are kept. To write bytes in TOML, use { value = [], value_base64 = "..." }.
+
+    A key on a lease belongs to a running program, so it is neither overwritten nor pruned.
 
     A key that another client has changed since the comparison is not overwritten. Up to 2,048 keys
     and 1 MiB in total are written atomically. If there are more, or keys below trex/bytes/, the
@@ -358,7 +409,7 @@ def config_apply(
             )
 
         goes = (prefix or "") if prune else None
-        carry_out(call, wanted, goes, dry_run=dry_run)
+        carry_out(call, wanted, goes, dry_run=dry_run, force=force)
 
 
 @config_app.command("import")

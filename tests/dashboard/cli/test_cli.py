@@ -386,8 +386,31 @@ def test_a_value_from_standard_input_or_a_file_comes_back_byte_for_byte(fake, va
         assert Ran("config", "get", "--raw", "k").bytes == value
         (row,) = Ran("config", "get", "k", "--json").rows
         done = Ran("config", "cas", f"c{number}", *words[2:], "--json", stdin=value).rows
-        assert done[0]["value"] == row["value"] == value.decode()
+        assert row["value"] == value.decode()
+        assert done == [{"key": f"c{number}", "bytes": len(value), "slot": done[0]["slot"]}]
         assert Ran("config", "get", "--raw", f"c{number}").bytes == value
+
+
+@pytest.mark.parametrize("verb", ["put", "cas"])
+@pytest.mark.parametrize("source", [("-",), ("--file", "-")])
+def test_a_piped_value_is_shown_only_by_its_size(fake, verb, source):
+    ran = Ran("config", verb, "k", *source, stdin="sécret".encode())
+    assert "(7 bytes)" in ran.out and "cret" not in ran.out + ran.err
+
+
+def test_cas_deletes_only_with_the_flag(fake):
+    cas = (
+        "config",
+        "cas",
+        "k",
+        "--slot",
+        str(Ran("config", "put", "k", "v", "--json").rows[0]["slot"]),
+    )
+    for words in ((), ("--delete", "new"), ("--delete", "--lease", "1")):
+        ran = Ran(*cas, *words)
+        assert ran.code == common.USAGE and "--delete" in ran.err
+    assert fake.machine.state.config["k"].value == "v"
+    assert Ran(*cas, "--delete").code == 0 and "k" not in fake.machine.state.config
 
 
 def test_a_value_can_be_typed(fake):
@@ -427,11 +450,11 @@ def test_a_value_that_is_not_text(fake, tmp_path):
     for words in (("put", "k", "-"), ("put", "k", "--file", str(path)), ("cas", "new", "-")):
         (done,) = Ran("config", *words, "--json", stdin=value).rows
         (row,) = Ran("config", "get", words[1], "--json").rows
-        assert row == done == shown | {"key": words[1], "slot": row["slot"]}
+        assert row == shown | {"key": words[1], "slot": done["slot"]}
         assert Ran("config", "get", "--raw", words[1]).bytes == value
     assert Ran("config", "put", "text", "-", stdin="ü".encode()).code == 0
     assert [row["value"] for row in Ran("config", "list", "--json").rows] == [None, None, "ü"]
-    for verb in (("get", "k"), ("list",), ("put", "k", "--file", str(path))):
+    for verb in (("get", "k"), ("list",)):
         assert "(8 bytes, not text)" in Ran("config", *verb).out
     put = {"put": {"key": "k", "value_base64": "/w=="}}
     asked = {"compare": [{"config": "k", **shown}], "then": [{"get": {"key": "k"}}, put]}

@@ -330,11 +330,31 @@ def test_of_several_transactions_only_what_somebody_changed_is_left(
     assert stored(fake) == {"a": "2", "b": "theirs", "c": "2", "d": "theirs", "new": "2"}
 
 
-def test_a_prefix_that_matches_other_names_is_warned_of(fake, file):
-    put(fake, **{"app/a": "1", "app/b": "2", "app-dev/a": "3", "app-dev/b": "4"})
-    prune = functools.partial(config, "apply", file("app.a = 1"), "--prune", "--dry-run")
-    assert "'app' also matches 'app-dev/'. " in prune("--prefix", "app").err
-    assert prune("--prefix", "app/").err == ""
+@pytest.mark.parametrize("verb", ["apply", "delete"])
+def test_a_prefix_that_matches_other_names_needs_force(fake, file, verb):
+    before = {"app/a": "1", "app/b": "2", "app-dev/a": "3"}
+    put(fake, **before)
+    words, kept = (("apply", file("app.a = 1"), "--prune"), {"app/a": "1"})
+    if verb == "delete":
+        words, kept = ("delete",), {}
+    for flags, code in (((), REFUSED), (("--dry-run",), USAGE)):
+        ran = config(*words, "--prefix", "app", *flags)
+        assert (ran.code, stored(fake)) == (code, before)
+        assert "'app' also matches 'app-dev/'" in ran.err
+    assert config(*words, "--prefix", "app/").code == 0
+    assert stored(fake) == kept | {"app-dev/a": "3"}
+    assert (config(*words, "--prefix", "app", "--force").code, stored(fake)) == (0, kept)
+
+
+@pytest.mark.parametrize("what", [(), ("--prefix",)], ids=["key", "prefix"])
+def test_a_dry_run_deletes_nothing(fake, monkeypatch, what):
+    put(fake, a="1")
+    ran = config("delete", *what, "a", "--dry-run")
+    assert (ran.code, ran.out) == (1, '-"a" = "1"\n')
+    monkeypatch.setenv("TREX_CONFIG_DRY_RUN", "1")
+    (row,) = json.loads(config("delete", *what, "a", "--json").out)
+    assert (row["change"], row["slot"]) == ("removed", None)
+    assert (config("delete", *what, "b").code, stored(fake)) == (0, {"a": "1"})
 
 
 def test_a_file_that_cannot_be_read(fake):
