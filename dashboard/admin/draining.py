@@ -45,8 +45,8 @@ class HarmError(Exception):
 
 
 class Drain:
-    """The drain of the members ``ids``. Call :meth:`look` before they are drained one by one, and
-    :meth:`harm_done` afterwards. Or let :meth:`unless_harmful` do all."""
+    """The drain of the members ``ids``. Call :meth:`look` before they are drained one by one, or
+    let :meth:`unless_harmful` drain them. Afterwards, call :meth:`result`."""
 
     def __init__(self, client: Client, ids: Iterable[str]) -> None:
         self._client = client
@@ -55,6 +55,8 @@ class Drain:
         """The members as they were before the drain."""
         self._were_open: set[str] = set()
         """The rings that failed open before the drain."""
+        self._losing: list[str] = []
+        """The rings that lose a member that is up."""
         self.was_serving = False
         """True if one of the members got requests then, or may have."""
 
@@ -65,11 +67,24 @@ class Drain:
         except Unauthorized:
             self.was_serving = True
 
-    async def harm_done(self) -> Harm:
-        """This reads after the drain, so that of two drains at once, at least one notices."""
+    async def result(self) -> tuple[Harm, str]:
+        """The harm to the rings that still have a member to serve requests, and in words the rings
+        that have none. A proxy may keep sending the latter's requests to a drained member.
+
+        This reads after the drain, so that of two concurrent drains, at least one notices.
+        """
+        # A repeated drain must fail as the first one did, or a script's retry would succeed.
+        maybe_listed = [
+            each
+            for each in self._found.values()
+            if each.state in ("up", "draining") or is_suspect(each)
+        ]
         with suppress(TrexError):  # the drain has succeeded, even if this read fails
-            return self._harm(self._staying(await self._rings_of(self._were_up)))
-        return Harm()
+            staying = self._staying(await self._rings_of(maybe_listed))
+            served = {name: ring for name, ring in staying.items() if ring.members}
+            harm = self._harm({name: served[name] for name in self._losing if name in served})
+            return harm, _named(name for name in staying if name not in served)
+        return Harm(), ""
 
     async def unless_harmful(self) -> int:
         """Drain all in one transaction, and return its slot. Raises :class:`HarmError`."""
@@ -116,11 +131,10 @@ class Drain:
         self._were_open = {name for name, ring in before.items() if ring.ignores_health}
         serving = (each for ring in before.values() for each in ring.members)
         self.was_serving = bool(self._were_up) or any(each.id in self._ids for each in serving)
-        return {
-            name: ring
-            for name, ring in rings.items()
-            if any(each.id in self._ids for each in before[name].up)
-        }
+        self._losing = [
+            name for name, ring in before.items() if any(each.id in self._ids for each in ring.up)
+        ]
+        return {name: rings[name] for name in self._losing}
 
     def _staying(self, rings: dict[str, list[Member]]) -> dict[str, Serving]:
         """``rings`` without the drained members."""

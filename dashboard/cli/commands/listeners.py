@@ -56,9 +56,11 @@ def listeners(
 
     A wait includes every listener that has reported in the last minute and has not shut down
     cleanly, so a killed listener delays it by a minute or more, even if it has been replaced.
+    A listener that has been silent for longer is named, but does not affect the exit code.
 
-    When waiting, the exit code is 0 if all listeners have the slot, 1 if some have not reported it,
-    and 4 if the answer cannot be known. --deadline limits each request to a voter, not the wait.
+    When waiting, the exit code is 0 if all included listeners have the slot, 1 if some have not
+    reported it, and 4 if the answer cannot be known. --deadline limits each request to a voter, not
+    the wait.
 
     A name like render-HOST-... belongs to `trex render`. If it has a problem, read that process's
     log.

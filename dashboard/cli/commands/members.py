@@ -357,32 +357,57 @@ async def members_update(
     attribute: Annotated[list[str] | None, flag("attribute", "MEMBERS_UPDATE_")] = None,
     token: Annotated[list[int] | None, flag("token", "MEMBERS_UPDATE_")] = None,
     lease: Annotated[int | None, flag("lease", "MEMBERS_UPDATE_")] = None,
+    merge: Annotated[
+        bool, typer.Option("--merge", help="Keep the attributes that --attribute does not name.")
+    ] = False,
+    replace: Annotated[
+        bool,
+        typer.Option("--replace", help="Remove the attributes that --attribute does not name."),
+    ] = False,
     ring: RingName = None,
 ) -> Rows:
     """Change each MEMBER. Fields that you omit stay unchanged.
 
-    --attribute replaces all attributes. An empty --address or --zone clears that field. With
-    --lease 0 the member stays when its lease ends.
+    If a MEMBER has attributes that --attribute does not name, pass --merge or --replace. An empty
+    --address or --zone clears that field. With --lease 0 the member stays when its lease ends.
     """
+    from trex_paxos.dashboard.admin.attributes import unnamed_attributes, update_merging
+
     if len(members) > 1 and (address or token):
         end(USAGE, "--address and --token are for one member. Give only one MEMBER")
+    if merge and replace:
+        end(USAGE, "Pass --merge or --replace, not both")
+    if (merge or replace) and not attribute:
+        end(USAGE, "--merge and --replace apply to attributes. Add --attribute NAME=VALUE")
+    named = attributes(attribute)
+    fields: dict[str, Any] = {
+        "address": address,
+        "zone": zone,
+        "weight": weight,
+        "state": state,
+        "tokens": tuple(token) if token else None,
+        "lease": lease,
+    }
+    members = await _checked(client, members, ring)
+    if named and not (merge or replace):
+        for member in members:
+            if others := await unnamed_attributes(client, member, named):
+                end(
+                    REFUSED,
+                    f"{member} has attributes that --attribute does not name: {', '.join(others)}. "
+                    "Nothing was changed. Add --merge to keep them, or --replace to remove them",
+                )
 
     async def update(member: str) -> Done:
-        done = await client.update(
-            member,
-            address=address,
-            zone=zone,
-            weight=weight,
-            state=state,
-            attributes=attributes(attribute),
-            tokens=tuple(token) if token else None,
-            lease=lease,
-        )
+        if named and not replace:  # also keeps an attribute that was added after the check
+            done = await update_merging(client, member, named, fields)
+        else:
+            done = await client.update(member, attributes=named, **fields)
         if state in ("draining", "down"):
             await _warn_if_state_ends(client, member)
         return done
 
-    return await _change_each(await _checked(client, members, ring), update)
+    return await _change_each(members, update)
 
 
 async def _warn_if_state_ends(client: Client, member: str) -> None:
@@ -424,6 +449,9 @@ def members_drain(
 
     If MEMBER has a grace period, the drain survives restarts, and MEMBER is never removed
     automatically while it is drained. To remove a machine, stop it without draining it.
+
+    If no member of the ring is left to serve requests, MEMBER is drained, but the command exits
+    with 1, because a proxy may keep its last list of members.
     """
     from trex_paxos.dashboard.admin.draining import Drain
     from trex_paxos.voters.client.marked import LINGER_S
@@ -431,9 +459,10 @@ def members_drain(
     linger_s = LINGER_S if linger is None else seconds(linger, "--linger")
     rows: Rows = []
     must_wait = False
+    unserved = ""
 
     async def change(client: Client) -> None:
-        nonlocal rows, must_wait
+        nonlocal rows, must_wait, unserved
         ids = await _checked(client, members, ring)
         if undo:
             rows = await _change_each(ids, lambda member: client.drain(member, undo=True))
@@ -444,7 +473,8 @@ def members_drain(
         else:
             await drain.look()
             rows = await _change_each(ids, client.drain)
-            _warn_of(await drain.harm_done())
+        harm, unserved = await drain.result()
+        _warn_of(harm)
         for member in ids:
             await _warn_if_state_ends(client, member)
         must_wait = drain.was_serving
@@ -459,6 +489,13 @@ def members_drain(
                 "interrupted. The drain is in effect, but proxies may not have noticed it yet",
             )
     call.show(rows)  # only now, because a script may take the output for "done"
+    if unserved:
+        end(
+            REFUSED,
+            f"The drain is in effect, but no member is left to serve {unserved}, so a proxy may "
+            "keep its old list and still send requests. Bring up another member before you stop "
+            "the server, or end the drain with --undo",
+        )
 
 
 def _warn_of(harm: Harm) -> None:
@@ -466,7 +503,7 @@ def _warn_of(harm: Harm) -> None:
     if harm.emptied:
         say(
             f"Warning: the drain has taken out the last member that was up in {harm.emptied}. "
-            f"A proxy may keep its old list. {undo}"
+            f"{undo}"
         )
     if harm.opened:
         say(

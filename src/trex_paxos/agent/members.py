@@ -28,7 +28,7 @@ from trex_paxos.agent.handover import HandoverMember
 from trex_paxos.agent.parts import LOG, FindCluster, Part
 from trex_paxos.agent.settings import MemberSettings, MemberTable
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.request_errors import Rejected, TrexError
+from trex_paxos.core.request_errors import Rejected, TrexError, Unauthorized
 from trex_paxos.runtime.aio.disk_calls import StalledError, ask_disk
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.opening import found_on_disk
@@ -194,9 +194,9 @@ class Members:
                     tasks.start_soon(self._detect_unplanned_exit, name)
         linger_s = max((self._wanted[each].options.linger_s for each in names), default=0)
         refusals = {
-            each: holder.registration.error.detail
+            each: error.detail if isinstance(error, Rejected) else str(error)
             for each, holder in self._holders.items()
-            if isinstance(holder.registration.error, Rejected)
+            if isinstance(error := holder.registration.error, Rejected | Unauthorized)
         }
         return {"linger_s": linger_s, "unconfirmed": sorted(unconfirmed), "refusals": refusals}
 

@@ -95,6 +95,25 @@ async def test_a_forgotten_listener_is_named_once(keeps_files):
     assert text.startswith("No listener is reporting now.") and text.count("proxy1") == 1
 
 
+@pytest.mark.parametrize(("name", "says_all"), [("proxy1", False), ("a", True)])
+async def test_a_wait_that_leaves_a_listener_out_does_not_say_all(
+    fleet, monkeypatch, name, says_all
+):
+    look = Survey.look
+
+    async def with_a_forgotten_listener(survey):
+        await look(survey)
+        survey.vanished = [FaultyListeners("vanished", 1, (name,))]
+
+    monkeypatch.setattr(Survey, "look", with_a_forgotten_listener)
+    ran = await fleet.run("--wait", SOON_S)
+    assert (ran.code, "All listeners" in ran.err, "proxy1" not in ran.err) == (
+        0,
+        says_all,
+        says_all,
+    )
+
+
 async def test_a_restarted_voter_cannot_know(fleet):
     await fleet.here.stop(1)
     await fleet.here.start(1)

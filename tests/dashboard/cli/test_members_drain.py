@@ -64,13 +64,25 @@ def test_a_failing_member_serves_while_routing_fails_open(client, waits, flags):
     assert marks_of(client.member("b")).set_state == "draining"
 
 
-def test_the_last_member_of_any_ring_gives_a_warning_or_a_refusal(client, waits):
+def test_the_last_member_of_any_ring_fails_the_drain(client, waits):
     for ids, ring in [("web/1 a", "the default ring"), ("web/1 web/2 web/3", "the ring web")]:
         ran = drain(*ids.split(), CAREFUL)
         assert ran.code == 1 and f"up in {ring}. Nothing was changed" in ran.err
     assert drained(client) == waits == []
-    ran = drain("web/1", "a")
-    assert ran.code == 0 and "last member that was up in the default ring." in ran.err
+    for _ in ("first", "repeated"):
+        ran = drain("web/1", "a", "--json")
+        assert ran.code == 1 and "left to serve the default ring, so a proxy may keep" in ran.err
+        assert drained(client) == ["a", "web/1"] and '"web/1"' in ran.out
+    client.join("b")
+    assert drain("a").code == 0
+
+
+def test_a_failing_member_that_serves_counts_as_the_last_one(client):
+    failing(client, "b")
+    ran = drain("a")
+    assert ran.code == 0 and "last member that was up" in ran.err
+    ran = drain("b")
+    assert ran.code == 1 and "a proxy may keep" in ran.err
 
 
 def failing(client, *ids):

@@ -79,7 +79,7 @@ def test_drain_lasts_through_a_restart_and_silent_members_can_be_removed(trex_cl
     options = ("--check-command", "true", "--grace", "10m", "--linger", "0")
     with kept("600", *options) as (child, _):
         ran = Ran("members", "drain", ID, "--linger=0")
-        assert ran.code == 0 and ran.err.count("Warning") == 1 and "last member" in ran.err
+        assert ran.code == 1 and "no member is left" in ran.err and "Warning" not in ran.err
         child.terminate()
         assert child.wait(SOON_S) == 0
     with kept("600", *options) as (_, second):
