@@ -18,7 +18,7 @@ import os
 import re
 import secrets
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -40,7 +40,6 @@ from trex_paxos.core.access import (
     Grant,
     Holder,
     holder_of,
-    issue_command,
     revoked_serials,
     revoked_text,
     uri_of,
@@ -59,9 +58,10 @@ from trex_paxos.core.credentials import (
     keys_text,
     next_epoch,
     parse_keys,
+    reissue_command,
     why_exposed,
 )
-from trex_paxos.core.monitoring.certificates import BACKDATED_S
+from trex_paxos.core.monitoring.certificates import BACKDATED_S, DAYS, lifetime_days
 from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.core.wire.keys import EPOCH_MAX, FIRST_EPOCH, KEY_BYTES, Key, KeyRing
 from trex_paxos.core.wire.messages import VOTER_ID_MAX
@@ -79,8 +79,6 @@ _HOLDER_SECRETS: Final = (PRIVATE_FILE, KEYS_FILE, _COMBINED_FILE, f".*{DRAFT_SU
 """A holder's files with keys, and the drafts of them that a crash may leave."""
 AUTHORITY_DAYS: Final = 3650
 """How long an authority's certificate is valid, in days."""
-DAYS: Final = 365
-"""How long a holder's certificate is valid by default, in days."""
 SPREAD: Final = 0.02
 """Each voter's certificate expires earlier than the previous voter's by this fraction of DAYS (a
 week). If they are not renewed, the voters then do not all fail at once."""
@@ -252,16 +250,17 @@ class Authority:
         new_key: bool = False,
         for_etcd: bool = False,
         hosts: Sequence[str] = (),
+        read_all: bool = False,
     ) -> Holder:
         """Write credentials for ``grant`` (a name, a role and rights) into ``folder``: a new
         certificate, its private key, and the datagram keys of the role. Returns what the new
         certificate says of its holder.
 
         Issuing into a used folder keeps a voter's signing key. Issuing cannot change the folder's
-        role, or remove all of the folder's write prefixes, or all read prefixes. A new voter gets a
-        signing key; ``new_key`` replaces a lost key. The certificate is valid for ``days``, by
-        default DAYS (a little less for voters, see SPREAD). Raises :class:`ConfigError` if the
-        arguments or the folder are refused, and ``OSError``.
+        role, or remove all of the folder's write prefixes. It removes all read prefixes only with
+        ``read_all``. A new voter gets a signing key; ``new_key`` replaces a lost key. The
+        certificate is valid for ``days``, by default DAYS (a little less for voters, see SPREAD).
+        Raises :class:`ConfigError` if the arguments or the folder are refused, and ``OSError``.
 
         A certificate ``for_etcd`` has a P-256 key, because gRPC's C core refuses Ed25519, and may
         name the ``hosts`` of an endpoint. Later certificates in the same folder keep that key type,
@@ -273,7 +272,15 @@ class Authority:
                 "from an external CA. Choose another name"
             )
         with self._turn():
-            return self._issue(grant, folder, days, new_key=new_key, for_etcd=for_etcd, hosts=hosts)
+            return self._issue(
+                grant,
+                folder,
+                days,
+                new_key=new_key,
+                for_etcd=for_etcd,
+                hosts=hosts,
+                read_all=read_all,
+            )
 
     def _issue(
         self,
@@ -284,6 +291,7 @@ class Authority:
         new_key: bool = False,
         for_etcd: bool = False,
         hosts: Sequence[str] = (),
+        read_all: bool = False,
     ) -> Holder:
         before = etcd_hosts(folder)
         for_etcd = for_etcd or before is not None
@@ -295,7 +303,7 @@ class Authority:
                 f"the name of the credentials directory is longer than {FILE_NAME_BYTES_MAX} "
                 "bytes. Choose a shorter name, or another directory with --out"
             )
-        why = _why_reserved(grant) or self._why_taken(grant, folder)
+        why = _why_reserved(grant) or self._why_taken(grant, folder, read_all=read_all)
         if why:
             raise ConfigError(why)
         if grant.role == "voter":
@@ -364,8 +372,8 @@ class Authority:
         """Issue new certificates into the credentials folders ``names`` in ``base``. Without names,
         renew all certificates that are not revoked. Returns each renewed folder with the holder of
         its new certificate. ``days`` and the errors are as in :meth:`issue`, but without ``days``
-        a certificate keeps a lifetime that is longer than the default. A name without a folder also
-        raises :class:`ConfigError`."""
+        a certificate keeps its lifetime. A name without a folder also raises
+        :class:`ConfigError`."""
         with self._turn():
             renewed = []
             for folder, old in self._to_renew(base, names):
@@ -374,9 +382,13 @@ class Authority:
             return renewed
 
     def _kept_days(self, old: Holder) -> int | None:
-        """The lifetime of ``old`` if that is longer than the default; otherwise None."""
-        days = lifetime_days(old)
-        return min(days, AUTHORITY_DAYS) if days > round(self._lifetime(old.grant) / DAY) else None
+        """The lifetime of ``old`` in days; None if that is the default."""
+        days = min(lifetime_days(old), AUTHORITY_DAYS)
+        return None if days == self.default_days(old.grant) else days
+
+    def default_days(self, grant: Grant) -> int:
+        """The default lifetime of a certificate for ``grant``, to the nearest day."""
+        return round(self._lifetime(grant) / DAY)
 
     def _to_renew(self, base: Path, names: Sequence[str]) -> list[tuple[Path, Holder]]:
         revoked = self.revoked()
@@ -406,11 +418,9 @@ class Authority:
 
     def how_to_renew(self, absent: Holder) -> str:
         """Advice on how to renew a certificate of :meth:`absent`."""
-        days = self._kept_days(absent)
-        command = issue_command(absent.grant) + (f" --days {days}" if days else "")
         return (
-            f"To renew {absent.grant.name!r}, run `{command}`, with --out if its folder is "
-            "elsewhere on this machine"
+            f"To renew {absent.grant.name!r}, run `{reissue_command(absent)}`, with --out if its "
+            "folder is elsewhere on this machine"
         )
 
     def _lifetime(self, grant: Grant) -> dt.timedelta:
@@ -470,7 +480,24 @@ class Authority:
         except (OSError, ConfigError):
             return None
 
-    def _why_taken(self, grant: Grant, folder: Path) -> str:
+    def last_grant(self, name: str, folder: Path) -> Grant | None:
+        """The rights of the certificate for ``name`` in ``folder``, or else of the newest one that
+        was issued to that name; None for a new name."""
+        if (held := self.grant_in(folder)) and held.name == name:
+            return held
+        paths = [
+            *(self.folder.parent / FOLDER).glob(f"*/{CERTIFICATE_FILE}"),
+            *(self.folder / ISSUED_FOLDER).glob("*.pem"),
+        ]
+        found = []
+        for path in paths:
+            with suppress(OSError, ConfigError):  # issuing is how a corrupt certificate is repaired
+                holder = holder_of(_read(path), self._cluster_id)
+                if holder.grant.name == name:
+                    found.append((holder.not_before_s, path.stat().st_mtime_ns, holder.grant))
+        return max(found, key=lambda each: each[:2])[2] if found else None
+
+    def _why_taken(self, grant: Grant, folder: Path, *, read_all: bool) -> str:
         """The reason why credentials for ``grant`` must not replace those in ``folder``, or "" if
         there is none."""
         instead = "Choose another name or another folder (--out), or move this folder away"
@@ -482,11 +509,11 @@ class Authority:
                 f"{folder} holds the credentials of {held.name!r}, limited to "
                 f"{', '.join(map(repr, held.prefixes))}. Give the same --prefix again. {instead}"
             )
-        if held.read_prefixes and not grant.read_prefixes:
+        if held.read_prefixes and not grant.read_prefixes and not read_all:
             return (
                 f"{folder} holds the credentials of {held.name!r}, which may only read "
-                f"{', '.join(map(repr, held.readable or ()))}. Give the same --read-prefix again. "
-                f"{instead}"
+                f"{', '.join(map(repr, held.readable or ()))}. Give the same --read-prefix again, "
+                f"or --read-all to lift that limit. {instead}"
             )
         if grant.role != "voter" and _signs(folder):
             return f"{folder} holds the only copy of the key that a voter signs with. {instead}"
@@ -533,18 +560,23 @@ class Authority:
             return replace(keys, voter=None)
         return Keys(keys.public)
 
-    def rotate(self, base: Path, *, voter: bool, stream: bool) -> str:
+    def rotate(
+        self, base: Path, *, voter: bool, stream: bool, check: Callable[[Keys], None] | None = None
+    ) -> str:
         """Take the next step of a key rotation, in the authority and in every credentials folder in
         ``base``. ``voter`` and ``stream`` select the keys to rotate: the key for datagrams between
         voters, and the key for the stream to listeners. Returns a description of the step.
 
         If a folder's keys differ from the authority's, the folder is repaired and no step is taken.
-        Raises :class:`ConfigError` or ``OSError``; it is then safe to retry.
+        Otherwise ``check`` is first called with the selected keys, and may raise to prevent the
+        step. Raises :class:`ConfigError` or ``OSError``; it is then safe to retry.
         """
         with self._turn():
-            return self._rotate(base, voter=voter, stream=stream)
+            return self._rotate(base, check, voter=voter, stream=stream)
 
-    def _rotate(self, base: Path, *, voter: bool, stream: bool) -> str:
+    def _rotate(
+        self, base: Path, check: Callable[[Keys], None] | None, *, voter: bool, stream: bool
+    ) -> str:
         holders = read_holders(base, self._cluster_id)
         if self._write_keys(holders, self.keys):
             return (
@@ -554,6 +586,14 @@ class Authority:
                 "run this command again"
             )
         keys = self.keys
+        if check is not None:
+            check(
+                replace(
+                    keys,
+                    voter=keys.voter if voter else None,
+                    stream=keys.stream if stream else None,
+                )
+            )
         steps: list[str] = []
         if voter and keys.voter is not None:
             ring, step = _next_step(keys.voter)
@@ -583,11 +623,6 @@ class Authority:
         """Save ``keys`` as the datagram keys to issue from now on. Raises ``OSError``."""
         _write_private(self.folder / KEYS_FILE, keys_text(keys))
         self.keys = keys
-
-
-def lifetime_days(holder: Holder) -> int:
-    """For how many days the certificate was issued, to the nearest day."""
-    return round((holder.not_after_s - holder.not_before_s - BACKDATED_S) / DAY.total_seconds())
 
 
 def _why_reserved(grant: Grant) -> str:

@@ -31,16 +31,16 @@ from trex_paxos.core.access import (
 )
 from trex_paxos.core.access.outside import OutsideRules, rule_keys_in
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
-from trex_paxos.core.credentials import CERTIFICATE_FILE, FOLDER, issue_command
+from trex_paxos.core.credentials import CERTIFICATE_FILE, FOLDER, reissue_command
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.metadata.calls import split_state
 from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.core.monitoring.certificates import lifetime_days
 from trex_paxos.core.wire.messages import Eras
 from trex_paxos.dashboard.admin.authority import (
     AUTHORITY_DAYS,
     AUTHORITY_FOLDER,
-    DAY,
     FILE_NAME_BYTES_MAX,
     ISSUED_FOLDER,
     REVOKED_FILE,
@@ -314,16 +314,15 @@ def _reissue(
     elif grant.role == "voter" and not is_needed:
         why = "it is not a voter of the cluster"
     elif holder.not_after_s <= time.time() and not is_standard:
-        why = f"it expired on {date(holder.not_after_s)}. To let it in: `{issue_command(grant)}`"
+        why = f"it expired on {date(holder.not_after_s)}. To let it in: `{reissue_command(holder)}`"
     elif is_standard and old.hosts is None:
         return True
     else:
-        days = round((holder.not_after_s - holder.not_before_s) / DAY.total_seconds())
         try:
             authority.issue(
                 grant,
                 folder,
-                min(max(1, days), AUTHORITY_DAYS),
+                min(lifetime_days(holder), AUTHORITY_DAYS),
                 for_etcd=old.hosts is not None,
                 hosts=old.hosts or (),
             )
@@ -389,7 +388,7 @@ def _others(
     one was revoked, or had other rights or hosts."""
     name, last = chosen.holder.grant.name, _last(history)
     commands = {
-        f"`{issue_command(each.holder.grant)}`"
+        f"`{reissue_command(each.holder)}`"
         for each in _valid(history, revoked)
         if (each.holder.grant, each.hosts) != (chosen.holder.grant, chosen.hosts)
     }

@@ -86,6 +86,7 @@ def _config_key(listener: Listener, about: OfKey, _access: ReadAccess) -> Conten
 
 def _config(listener: Listener, about: OfPrefix, access: ReadAccess) -> Content:
     """Read all configuration keys with a prefix."""
+    access.need_part(about.prefix)
     state = listener.state
     rows = (responses.entry(state.config[key]) for key in access.names(state.keys, about.prefix))
     return responses.listed(listener.applied, "entries", rows)
@@ -218,6 +219,7 @@ def _is_retired(state: MetadataState, member: Member) -> bool:
 
 
 def _of_prefix(_listener: Listener, about: OfPrefix, access: ReadAccess) -> Touches:
+    access.need_part(about.prefix)  # before a long poll starts to wait
     return access.cut(
         lambda change: change.kind == "config" and change.key.startswith(about.prefix)
     )

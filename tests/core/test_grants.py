@@ -98,7 +98,9 @@ def test_without_the_stream_the_message_names_the_role_and_the_command() -> None
     assert "has the role writer" in said
     assert "`trex cert issue --role writer --prefix cache/ --follow node`" in said
     assert "`trex cert issue --role listener NAME`" in why_no_stream(Grant("x", "reader"))
-    assert "with --read-prefix" in why_no_stream(BILLING)
+    limited = why_no_stream(Grant("node", "writer", ("cache/",), ("cache/",)))
+    assert "`trex cert issue --role writer --prefix cache/ --follow node --read-all`" in limited
+    assert "with a limit on reading" in why_no_stream(BILLING)
     assert "--follow" not in why_no_stream(BILLING)
 
 
@@ -109,3 +111,5 @@ def test_the_command_that_issues_a_grant_again_keeps_all_of_it() -> None:
     )
     node = Grant("node", "writer", follows=True)
     assert issue_command(node) == "trex cert issue --role writer --follow node"
+    reads_all = Grant("web", "writer", ("web/",))
+    assert issue_command(reads_all) == "trex cert issue --role writer --prefix web/ --read-all web"

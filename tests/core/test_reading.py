@@ -164,7 +164,7 @@ def test_no_page_depends_on_what_lies_outside():
     for after in ("", *OURS, *THEIRS):
         for limit in (1, 2, 5, 100):
             questions = [c.MemberList(after, limit), c.LeaseList(0, limit), c.LeaseGet(LEASE)]
-            for prefix in ("", "s", "billing/a", "secrets/", "shared"):
+            for prefix in ("", "s", "billing/a", "shared"):
                 questions.append(c.ConfigList(prefix, after, limit))
                 questions += [c.ClaimList(k, prefix, (after, 0), limit) for k in c.CLAIM_KINDS]
             for question in questions:
@@ -228,7 +228,7 @@ def test_a_claim_outside_the_limit_is_absent():
 
 
 @pytest.mark.parametrize(
-    ("start", "end"), [("", "c"), ("c", ""), ("billing/a", "shared/"), ("c", "shared/"), ("z", "a")]
+    ("start", "end"), [("", "c"), ("c", ""), ("billing/a", "shared/"), ("z", "a")]
 )
 def test_the_ranges_of_a_transaction_see_nothing_outside(start, end):
     whole, alone = world(*OURS, *THEIRS), world(*OURS)
@@ -243,6 +243,20 @@ def test_the_ranges_of_a_transaction_see_nothing_outside(start, end):
             txn = c.Txn((compare,), tuple(reads), tuple(reads))
             got, wanted = whole.do(proposed(txn)), alone.do(txn)
             assert (got.held, got.results) == (wanted.held, wanted.results)
+
+
+@pytest.mark.parametrize("prefix", ["secrets/", "c", "billing0"])
+def test_a_list_with_no_readable_part_is_refused(prefix):
+    for question in (c.ConfigList(prefix), *(c.ClaimList(kind, prefix) for kind in c.CLAIM_KINDS)):
+        assert is_refused(m.Query(1, c.encode_question(question), True))
+
+
+@pytest.mark.parametrize(("start", "end"), [("c", "shared/"), ("t", ""), ("", "billing/")])
+def test_a_range_with_no_readable_part_is_refused_in_a_transaction(start, end):
+    for kind in (c.ConfigRange, c.MemberRange):
+        assert is_refused(submit(c.Txn((), (kind(start, end),))))
+    for kind in (c.ConfigRangeCompare, c.MemberRangeCompare):
+        assert is_refused(submit(c.Txn((kind(start, end, False),), ())))
 
 
 def test_a_range_over_several_prefixes_is_refused_in_a_transaction():

@@ -63,7 +63,9 @@ def file(tmp_path, monkeypatch):
     monkeypatch.setattr(users.hashlib, "scrypt", lambda x, **k: scrypt(x, **k | {"n": 2}))
     monkeypatch.setattr(logins, "PAUSE_S", 0)
     path = tmp_path / "users.json"
-    assert trex_user(path, "add ann --role writer --prefix app/", "secret\n").exit_code == 0
+    assert (
+        trex_user(path, "add ann --role writer --prefix app/ --read-all", "secret\n").exit_code == 0
+    )
     return path
 
 
@@ -128,7 +130,7 @@ async def test_without_a_certificate_no_password_is_checked(file):
 async def test_nobody_is_a_user_whose_password_is_not_set_yet(file, words, password):
     file.write_bytes(users.encode_users({"ann": users.User("reader", is_locked=True)}))
     guard = replace(GUARD, users=Logins(file, "--http"))
-    changed = trex_user(file, "add ann --role writer --prefix app/")
+    changed = trex_user(file, "add ann --role writer --prefix app/ --read-all")
     assert "Nobody can log in as ann" in changed.stderr
     for port in (guard, replace(guard, needs_certificate=True)):
         assert verdict(port, certificate("ann", THEIRS)) == 403
@@ -140,7 +142,8 @@ async def test_nobody_is_a_user_whose_password_is_not_set_yet(file, words, passw
 @pytest.mark.parametrize(
     ("rights", "cells", "said"),
     [
-        ("writer --prefix a/", "a/ all", "To limit reading too, add --read-prefix"),
+        ("writer --prefix a/", "a/ a/", ""),
+        ("writer --prefix a/ --read-all", "a/ all", "may read all keys"),
         ("writer --prefix a/ --read-prefix a/", "a/ a/", ""),
         ("writer", "all all", "may read and change all keys"),
         ("admin", "all all", "may read and change all keys"),

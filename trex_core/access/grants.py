@@ -153,7 +153,7 @@ def why_unreadable(grant: Grant, what: str) -> str:
         return f"{limit}. {from_rule(grant)}"
     return (
         f"{limit}. To read that, use a certificate from `trex cert issue` (or a user from `trex "
-        "user add`) with a different --read-prefix, or with none"
+        "user add`) with a different --read-prefix, or with --read-all"
     )
 
 
@@ -169,7 +169,10 @@ def issue_command(grant: Grant) -> str:
     """The shell command that issues a certificate for ``grant``."""
     limits = "".join(f"--prefix {quoted(prefix)} " for prefix in grant.prefixes)
     limits += "".join(f"--read-prefix {quoted(prefix)} " for prefix in grant.read_prefixes)
-    limits += "--follow " if grant.follows else ""
+    if grant.follows:
+        limits += "--follow "
+    elif grant.prefixes and not grant.read_prefixes:
+        limits += "--read-all "
     return f"trex cert issue --role {grant.role} {limits}{quoted(grant.name)}"
 
 
@@ -184,17 +187,20 @@ def why_no_stream(grant: Grant) -> str:
             f"{grant.name!r} may not receive the stream, which needs the role listener, or a "
             f"writer with --follow. {from_rule(grant)}"
         )
+    command = "trex cert issue --role listener NAME"
+    # Do not advise lifting a limit that was chosen with --read-prefix.
+    if grant.role == "writer" and grant.read_prefixes in ((), grant.prefixes):
+        command = issue_command(msgspec.structs.replace(grant, read_prefixes=(), follows=True))
+        command += " --read-all" if grant.read_prefixes else ""
     if grant.read_prefixes:
         return (
-            f"{grant.name!r} has the role {grant.role} with --read-prefix, so it may not receive "
-            "the stream, which contains all data. Watch through a listener's HTTP or etcd port, or "
-            "use other credentials: `trex cert issue --role listener NAME`"
+            f"{grant.name!r} has the role {grant.role} with a limit on reading, so it may not "
+            "receive the stream, which contains all data. Watch through a listener's HTTP or etcd "
+            f"port, or use credentials that may read all data: `{command}`"
         )
     lacks = f"{grant.name!r} has the role {grant.role}. To receive the stream, it needs"
-    if grant.role == "writer":
-        command = issue_command(msgspec.structs.replace(grant, follows=True))
-        return f"{lacks} the role listener, or --follow: `{command}`"
-    return f"{lacks} the role listener: `trex cert issue --role listener NAME`"
+    follow = ", or --follow" if grant.role == "writer" else ""
+    return f"{lacks} the role listener{follow}: `{command}`"
 
 
 def uri_of(grant: Grant, cluster_id: bytes) -> str:

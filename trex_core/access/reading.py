@@ -2,10 +2,11 @@
 certain prefixes.
 
 A request for a name outside those prefixes is rejected in the same way whether or not the name
-exists. Lists and ranges are trimmed to the prefixes. A claim on a lock or election is requested by
-number, so an unreadable claim appears not to exist. A lease is only a number and a time to live,
-and does not reveal what is attached to it. Even so, a list of leases includes only those that hold
-something readable, because it would otherwise reveal how many members and locks other clients have.
+exists. Lists and ranges are trimmed to the prefixes, and rejected if no part of them is readable. A
+claim on a lock or election is requested by number, so an unreadable claim appears not to exist. A
+lease is only a number and a time to live, and does not reveal what is attached to it. Even so, a
+list of leases includes only those that hold something readable, because it would otherwise reveal
+how many members and locks other clients have.
 
 :func:`limited` checks a request when it arrives, as ``why_denied`` does. The other functions answer
 the request from the state.
@@ -22,6 +23,7 @@ from msgspec.structs import replace
 from trex_paxos.core.access.grants import (
     REVOKED_KEY,
     Grant,
+    cut,
     may_read,
     parts_within,
     why_unreadable,
@@ -63,6 +65,7 @@ from trex_paxos.core.metadata.commands import (
     encode_command,
     encode_reply,
     level_of,
+    range_of,
 )
 from trex_paxos.core.metadata.kv.commands import TO_LAST, KvCompare, KvTxn, layers_of
 from trex_paxos.core.metadata.ordered import Ordered
@@ -156,7 +159,10 @@ def _check_question(grant: Grant, data: bytes) -> None:
             raise _outside(grant, "the default ring, whose members may have any id")
         case NamedOwner() | RingMembers() | RingList():
             pass  # the state decides
-        case ConfigList() | MemberList() | ClaimList() | ClaimGet() | LeaseGet() | LeaseList():
+        case ConfigList(prefix=prefix) | ClaimList(prefix=prefix):
+            if not cut(grant, *range_of(prefix)):
+                raise _outside(grant, f"the prefix {prefix[:200]!r}")
+        case MemberList() | ClaimGet() | LeaseGet() | LeaseList():
             pass
         case _:
             raise _outside(grant, "the answer to an unknown query")
@@ -199,7 +205,7 @@ def _part(grant: Grant, readable: Sequence[str], part: _Part) -> _Part:
     ``readable``.
 
     Raises :class:`OutsideLimitError` if ``part`` names something that ``grant`` may not read, or if
-    its range meets several prefixes. A range that meets no prefix becomes empty.
+    its range meets several prefixes or none. An empty range is always allowed.
     """
     if isinstance(part, ConfigCompare | ConfigGet):
         _check(grant, "key", part.key)
@@ -216,6 +222,8 @@ def _part(grant: Grant, readable: Sequence[str], part: _Part) -> _Part:
                 "and a range in this transaction spans several of these prefixes. Use a separate "
                 "range for each prefix"
             )
+        if not found and not "" < part.end <= part.start:
+            raise _outside(grant, f"the range that begins at {part.start[:200]!r}")
         start, end = found[0] if found else (readable[0], readable[0])
         return replace(part, start=start, end=end)
     return part

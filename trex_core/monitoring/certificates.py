@@ -21,6 +21,8 @@ from trex_paxos.core.wire.messages import CertificateUse, EndingCertificate, Lis
 
 CERTIFICATE_WARN_S: Final = 30 * 86400
 """No certificate is due earlier than this many seconds before it expires."""
+DAYS: Final = 365
+"""How long a certificate of the cluster's authority is valid by default, in days."""
 BACKDATED_S: Final = 600
 """The cluster's authority backdates a certificate by this many seconds, because clocks differ."""
 UNUSED_MS: Final = 25 * 3_600_000
@@ -61,6 +63,12 @@ class Standing(NamedTuple):
     until_s: int = 0
     is_due: bool = False
     is_outside: bool = False
+
+
+def lifetime_days(certificate: Dated) -> int:
+    """For how many days the cluster's authority issued ``certificate``: to the nearest day, and at
+    least 1."""
+    return max(1, round((certificate.not_after_s - certificate.not_before_s - BACKDATED_S) / 86400))
 
 
 def is_due(certificate: Dated, now_s: float) -> bool:

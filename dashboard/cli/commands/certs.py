@@ -13,6 +13,7 @@ import typer
 from trex_paxos.dashboard.cli.commands.revoke import cert_revoke
 from trex_paxos.dashboard.cli.commands.trust import cert_rules, cert_shut_out, cert_trust
 from trex_paxos.dashboard.cli.common import USAGE, Call, end, on_cluster, say
+from trex_paxos.dashboard.cli.read_limit import ReadAll, read_limit
 
 if TYPE_CHECKING:
     from trex_paxos.core.access import Holder
@@ -36,7 +37,8 @@ Days = Annotated[
         "--days",
         envvar="TREX_CERT_DAYS",
         min=1,
-        help="Days of validity (default: 365; voters' certificates expire a week apart).",
+        help="Days of validity. By default, `issue` uses 365 (voters' certificates expire a week "
+        "apart), and `renew` keeps each certificate's lifetime.",
     ),
 ]
 
@@ -63,7 +65,7 @@ def cert_issue(
             "--prefix",
             envvar="TREX_CERT_PREFIX",
             help="A writer may only change keys and member ids that begin with this (default: "
-            "all). May be repeated.",
+            "all). For a new NAME without --follow, this limits reading too. May be repeated.",
         ),
     ] = None,
     read_prefix: Annotated[
@@ -72,9 +74,10 @@ def cert_issue(
             "--read-prefix",
             envvar="TREX_CERT_READ_PREFIX",
             help="A reader or writer may only read keys, members and locks that begin with this "
-            "or with a --prefix (default: all). May be repeated.",
+            "or with a --prefix. May be repeated.",
         ),
     ] = None,
+    read_all: ReadAll = False,
     follow: Annotated[
         bool,
         typer.Option(
@@ -127,13 +130,14 @@ def cert_issue(
 
     If NAME has a certificate already, the new one replaces the old one in NAME's folder. The old
     certificate stays valid until it expires or is revoked. A running process uses the new one
-    within seconds.
+    within seconds. With --prefix, NAME keeps its limit on reading, or its right to read all keys,
+    unless you pass --read-prefix or --read-all.
 
     A writer with --prefix cannot revoke a lease inside a transaction, or one that has anything
     outside its prefixes attached. It also cannot compact etcd's history, or send commands to a
     service or a `Machine` of your own.
 
-    A client with --read-prefix can read a named ring only if it can read the ring's prefix. It
+    A client with a limit on reading can read a named ring only if it can read the ring's prefix. It
     cannot create or delete rings, read the default ring, run SQL or make backups. Its transaction
     is rejected if either branch uses an unreadable key, or if a range overlaps two readable
     prefixes.
@@ -142,6 +146,8 @@ def cert_issue(
     unless the client can read every key that the command depends on.
     """
     import shlex
+
+    from msgspec.structs import replace
 
     from trex_paxos.core.access import ROLES, Grant, issue_command, voter_of
     from trex_paxos.core.cluster import ConfigError
@@ -157,12 +163,14 @@ def cert_issue(
         end(USAGE, "--host applies only to the certificate of an etcd endpoint. Add --for-etcd")
     cluster, base = call.read_cluster()
     folder = out or base / FOLDER / name
-    grant = Grant(name, known, tuple(prefix or ()), tuple(read_prefix or ()), follow)
+    asked = Grant(name, known, tuple(prefix or ()), tuple(read_prefix or ()), follow)
     authority = read_authority(base, cluster)
+    reads = read_limit(asked, lambda: authority.last_grant(name, folder), read_all=read_all)
+    grant = replace(asked, read_prefixes=reads)
     voters = authority.keys.public
     before = authority.grant_in(folder)
     holder = authority.issue(
-        grant, folder, days, new_key=new_key, for_etcd=for_etcd, hosts=host or ()
+        grant, folder, days, new_key=new_key, for_etcd=for_etcd, hosts=host or (), read_all=read_all
     )
     if authority.keys.public != voters:
         with suppress(ConfigError):  # `trex keys rotate` will report which folder is damaged
@@ -216,37 +224,32 @@ def cert_renew(
     """Issue new certificates with the same names and roles. Run this where `trex init` made the
     cluster. The cluster need not run, and its certificates may have expired.
 
-    Without --days, a certificate keeps a lifetime that is longer than the default. A shorter one
-    gets the default, and the command lists it.
+    Without --days, a certificate keeps its lifetime, which starts again now.
 
     Then copy each folder to its machine. Running processes use the new files within seconds;
     nothing is restarted. The authority's own certificate is renewed in time, too.
     """
     from trex_paxos.core.credentials import FOLDER
-    from trex_paxos.dashboard.admin.authority import lifetime_days, read_authority, read_holders
+    from trex_paxos.core.monitoring.certificates import lifetime_days
+    from trex_paxos.dashboard.admin.authority import read_authority
     from trex_paxos.dashboard.fmt import plural
 
     if bool(names) == everybody:
         end(USAGE, "list the certificates to renew, or pass --all")
     cluster, base = call.read_cluster()
     authority = read_authority(base, cluster)
-    before = {path.parent: old for path, old in read_holders(base, cluster.cluster_id_bytes)}
     renewed = authority.renew(base, names or (), days)
     rows = [_certificate_row(call, folder, holder, frozenset()) for folder, holder in renewed]
     call.show(rows, f"no certificates in {base / FOLDER}")
     if renewed:
         say("Now copy each directory to the machine that uses it.")
-    lengthened = [
-        f"{folder.name} ({plural(old_days, 'day')})"
+    short = [
+        f"{folder.name} ({plural(lifetime_days(new), 'day')})"
         for folder, new in renewed
-        if (old_days := lifetime_days(before.get(folder, new))) < lifetime_days(new)
+        if lifetime_days(new) < authority.default_days(new.grant)
     ]
-    if lengthened and days is None:
-        say(
-            "These certificates had a shorter lifetime, and now have the default: "
-            f"{', '.join(lengthened)}. To keep one short, run `trex cert renew NAME --days N` "
-            "before you copy its directory."
-        )
+    if short and days is None:
+        say(f"These certificates keep their short lifetime: {', '.join(short)}. --days changes it.")
     skipped, expired = f"Not renewed, for lack of a folder in {base / FOLDER}", []
     absent = authority.absent(base).values() if everybody else ()
     for old in sorted(absent, key=lambda each: -each.not_after_s):
@@ -441,20 +444,26 @@ def keys_rotate(
     one. Directories that were issued elsewhere with --out are not updated. If one of them needs the
     new keys, issue its certificate again with the same --out after each step.
 
-    If a running voter lacks the previous step, the command warns you, but still takes the step.
+    If a voter that responds and is not revoked lacks the previous step, the command changes nothing
+    and exits with 1. It also works where no voter can be reached.
     """
     import anyio
 
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import read_authority
-    from trex_paxos.dashboard.cli.key_steps import rotation_warning
+    from trex_paxos.dashboard.cli.key_steps import check_previous_step
 
     if ring not in ("voter", "stream", "both"):
         end(USAGE, "--ring must be voter, stream or both")
     cluster, base = call.read_cluster()
     authority = read_authority(base, cluster)
-    before = authority.keys
-    step = authority.rotate(base, voter=ring != "stream", stream=ring != "voter")
+    folder = call.credentials_folder(base)
+
+    def check(keys: Keys) -> None:
+        if note := anyio.run(check_previous_step, cluster, folder, keys, authority.revoked()):
+            say(note)
+
+    step = authority.rotate(base, voter=ring != "stream", stream=ring != "voter", check=check)
     call.show(_key_rows(call, authority.keys))
     say(step)
     say(
@@ -464,6 +473,3 @@ def keys_rotate(
         "`trex keys show` that every process has this step, except any whose credentials were "
         "stolen."
     )
-    folder = call.credentials_folder(base)
-    if warning := anyio.run(rotation_warning, cluster, folder, before, authority.keys):
-        say(warning)

@@ -20,6 +20,7 @@ from trex_paxos.dashboard.cli.common import (
     say,
     show,
 )
+from trex_paxos.dashboard.cli.read_limit import ReadAll, read_limit
 from trex_paxos.dashboard.cli.user_file import edited_users, say_who_is_locked, stored_password
 
 if TYPE_CHECKING:
@@ -60,7 +61,8 @@ def user_add(
         typer.Option(
             "--prefix",
             envvar="TREX_USER_PREFIX",
-            help="A writer may only change what begins with this (default: all). May be repeated.",
+            help="A writer may only change what begins with this (default: all). For a new user, "
+            "this limits reading too. May be repeated.",
         ),
     ] = None,
     read_prefix: Annotated[
@@ -68,10 +70,11 @@ def user_add(
         typer.Option(
             "--read-prefix",
             envvar="TREX_USER_READ_PREFIX",
-            help="A reader or writer may only read what begins with this or with a --prefix "
-            "(default: all). May be repeated.",
+            help="A reader or writer may only read what begins with this or with a --prefix. "
+            "May be repeated.",
         ),
     ] = None,
+    read_all: ReadAll = False,
     password_stdin: Annotated[
         bool, typer.Option("--password-stdin", help="Read a new password from standard input.")
     ] = False,
@@ -103,7 +106,7 @@ def user_add(
             "--password-stdin sets a password, and --no-password removes it. Pass only one of them",
         )
     sets_password = password_stdin or no_password
-    if known is None and (role or prefix or read_prefix or not sets_password):
+    if known is None and (role or prefix or read_prefix or read_all or not sets_password):
         end(USAGE, "--role must be reader, writer or admin")
     wanted = known and User(known, tuple(prefix or ()), tuple(read_prefix or ()))
     if wanted:
@@ -117,14 +120,17 @@ def user_add(
     given = _read_password() if password_stdin else None
     with edited_users(file) as users:
         before = users.get(name)
+        if wanted:
+            reads = read_limit(wanted, lambda: before, read_all=read_all)
+            wanted = replace(wanted, read_prefixes=reads)
         if (user := wanted or before) is None:
             end(USAGE, f"{file} has no user {name!r}. A new one needs --role")
-        if before and _loses_a_limit(before, user):
+        if before and _loses_a_limit(before, user, read_all=read_all):
             end(
                 REFUSED,
                 f"{name} has prefixes, and this change would remove that restriction. Pass them "
-                "again, or omit --role to keep the user's permissions. To lift the restriction, "
-                "first run `trex user remove`",
+                "again, or omit --role to keep the user's permissions. To lift a limit on reading, "
+                "add --read-all. To lift one on writing, first run `trex user remove`",
             )
         password = before.password if before and not no_password else None
         if given is not None:
@@ -165,19 +171,16 @@ def _read_password() -> bytes:
     return text.encode()
 
 
-def _loses_a_limit(before: User, after: User) -> bool:
+def _loses_a_limit(before: User, after: User, *, read_all: bool) -> bool:
     writes_all = after.role != "reader" and not after.prefixes
     return bool(before.prefixes and writes_all) or bool(
-        before.read_prefixes and not after.read_prefixes
+        before.read_prefixes and not after.read_prefixes and not read_all
     )
 
 
 def _reads_all(name: str, user: User) -> str:
-    said = f"{name} may read all keys."
-    if user.prefixes:
-        return f"{said} --prefix limits only writing. To limit reading too, add --read-prefix."
-    if user.role == "reader":
-        return f"{said} To limit that, add --read-prefix."
+    if user.prefixes or user.role == "reader":
+        return f"{name} may read all keys. To limit that, add --read-prefix."
     return f"{name} may read and change all keys."
 
 

@@ -24,12 +24,12 @@ from trex_paxos.core.credentials import (
     KEYS_FILE,
     parse_keys,
 )
+from trex_paxos.core.monitoring.certificates import lifetime_days
 from trex_paxos.dashboard.admin import authority as authority_module
 from trex_paxos.dashboard.admin import cluster_init
 from trex_paxos.dashboard.admin.authority import (
     AUTHORITY_FOLDER,
     Authority,
-    lifetime_days,
     make_authority,
     read_authority,
     read_holders,
@@ -249,13 +249,13 @@ def test_a_certificate_that_was_issued_elsewhere_is_renewed_by_the_advised_comma
     assert Ran(*config, "cert", "issue", *rights, "--out", str(tmp_path / "app"), "a b").code == 0
     refused, skipped = Ran(*config, "cert", "renew", "a b"), Ran(*config, "cert", "renew", "--all")
     assert refused.code != 0 and skipped.code == 0
-    command = "cert issue --role writer --prefix mail/ 'a b'"
+    command = "cert issue --role writer --prefix mail/ --read-prefix mail/ 'a b'"
     assert f"`trex {command}`" in refused.err and f"`trex {command}`" in skipped.err
     assert Ran(*config, *shlex.split(command)).code == 0
     assert "Not renewed" not in Ran(*config, "cert", "renew", "--all").err
 
 
-def test_renewal_keeps_a_long_lifetime_and_names_the_short_ones(tmp_path):
+def test_renewal_keeps_the_lifetime(tmp_path):
     assert Ran("init", str(tmp_path), "--voters", "3").code == 0
     cert = ("--config", str(tmp_path / "cluster.toml"), "cert")
 
@@ -268,10 +268,10 @@ def test_renewal_keeps_a_long_lifetime_and_names_the_short_ones(tmp_path):
     for words in ("long --days 1825", "visitor --days 7", f"far --days 900 --out {tmp_path}/far"):
         assert Ran(*cert, "issue", "--role", "reader", *words.split()).code == 0
     days, err = renew("--all")
-    assert days == [1825, 365, 365, 358, 350]
-    assert "the default: visitor (7 days). " in err and "reader far --days 900`" in err
+    assert days == [1825, 7, 365, 358, 350]
+    assert "short lifetime: visitor (7 days). " in err and "reader far --days 900`" in err
     days, err = renew("long", "admin", "--days", "400")
-    assert days == [400, 365, 400, 358, 350] and "the default" not in err
+    assert days == [400, 7, 400, 358, 350] and "short lifetime" not in err
 
 
 def test_expired_names_without_a_folder_take_one_line(tmp_path, monkeypatch):
@@ -284,9 +284,9 @@ def test_expired_names_without_a_folder_take_one_line(tmp_path, monkeypatch):
         for days in (1, 3, 2, 20):
             authority.issue(Grant(f"m{days}", "reader"), tmp_path / f"m{days}", days)
     err = Ran(*renew, "--all").err
-    assert err.count("Not renewed") == 2 and "reader m20`" in err
+    assert err.count("Not renewed") == 2 and "reader m20 --days 20`" in err
     assert "3 expired certificates, most recently 'm3'" in err
-    assert "reader m1`" in Ran(*renew, "m1").err
+    assert "reader m1 --days 1`" in Ran(*renew, "m1").err
 
 
 def test_the_authority_is_renewed_before_it_would_cut_a_certificate_short(

@@ -1,4 +1,4 @@
-"""Commands that respond to a theft warn before they do harm, and their advice cures the fault."""
+"""Commands that respond to a theft refuse to do harm, and their advice cures the fault."""
 
 from __future__ import annotations
 
@@ -86,29 +86,43 @@ async def test_listeners_reject_the_old_signing_key_after_the_printed_steps(clus
     assert "signing key" not in until_said(cluster, "Any one voter may be stopped")
 
 
-def test_revoking_a_voter_that_the_majority_needs_warns_and_is_named_without_a_leader(cluster):
-    assert "Warning" not in succeeds(cluster, "cert", "revoke", "voter-1", *PATIENT)
+def test_revoking_a_voter_that_the_majority_needs_requires_force(cluster):
+    assert "majority" not in succeeds(cluster, "cert", "revoke", "voter-1", *PATIENT)
     held = Credentials(cluster.credentials("voter-2"), config_of(cluster).cluster_id_bytes)
     until_said(cluster, "Voter 1 has a certificate that was revoked")
-    _, said = trex(cluster, "cert", "revoke", held.holder.serial)
-    assert "may stop all writes" in said and "`trex cert renew voter-2`" in said
+    for who in ("voter-2", held.holder.serial):
+        code, said = trex(cluster, "cert", "revoke", who, *PATIENT)
+        assert code == 1 and "would stop all writes" in said
+    assert held.holder.serial not in succeeds(cluster, "config", "get", "--raw", "trex/revoked")
+    succeeds(cluster, "cert", "revoke", "voter-1", *PATIENT)  # the majority does not need it
+    _, said = trex(cluster, "cert", "revoke", held.holder.serial, "--force")
+    assert "`trex cert renew voter-2`" in said
     found = until_said(cluster, "Voter 2 has a certificate that was revoked")
     assert "Writes fail" in found and "firewall" not in found
     succeeds(cluster, "cert", "renew", "voter-2")
     succeeds(cluster, "config", "put", "a", "1", *PATIENT)
 
 
-def test_a_rotation_ahead_of_the_voters_warns_but_continues(cluster, tmp_path_factory, monkeypatch):
+def test_a_rotation_ahead_of_the_voters_is_refused(cluster, tmp_path_factory, monkeypatch):
     monkeypatch.setattr(key_steps, "ASK_S", DEADLINE_S)
     desk = tmp_path_factory.mktemp("desk")  # the voters do not see what is written here
     for name in ("authority", "credentials"):
         shutil.copytree(cluster.directory / name, desk / name)
     monkeypatch.setenv("TREX_CONFIG", str(shutil.copy(cluster.config_path, desk)))
-    first, second = Ran("keys", "rotate"), Ran("keys", "rotate")
+    first = Ran("keys", "rotate", "--ring", "voter")
+    assert first.code == 0 and "previous step" not in first.err
+    written = {path: path.read_bytes() for path in desk.rglob("keys.toml")}
+    ahead = Ran("keys", "rotate")
+    assert ahead.code == 1 and "voter 1, voter 2, voter 3 are not" in ahead.err
+    assert written == {path: path.read_bytes() for path in written}
+    for name in ("voter-1", "voter-2"):
+        shutil.copy(desk / "credentials" / name / "keys.toml", cluster.credentials(name))
+    until(lambda: "the keys of voter 3 are not" in Ran("keys", "rotate").err)
+    succeeds(cluster, "cert", "revoke", "voter-3", *PATIENT)
+    assert "voter key: step 2 of 3" in until(
+        lambda: (ran := Ran("keys", "rotate")).code == 0 and ran.err
+    )
     cluster.stop()
     monkeypatch.setattr(key_steps, "ASK_S", 0.1)
     offline = Ran("keys", "rotate")
-    assert (first.code, second.code, offline.code) == (0, 0, 0)
-    assert "previous step" not in first.err
-    assert "step 2 of 3" in second.err and "not reached voter 1, voter 2, voter 3" in second.err
-    assert "step 3 of 3" in offline.err and "Could not check" in offline.err
+    assert offline.code == 0 and "step 3 of 3" in offline.err and "Could not check" in offline.err

@@ -53,9 +53,11 @@ async def here(backbone, tmp_path):
 
 async def test_lists_are_cut_and_other_things_are_refused_whether_they_exist_or_not(here):
     ask = here.web.ask
-    for prefix in ("", "a", "app", "app/", "app/a", "p", "hidden"):
+    for prefix in ("", "a", "app", "app/", "app/a", "p"):
         entries = (await ask(f"/v1/config?prefix={prefix}")).json["entries"]
         assert [each["key"] for each in entries] == [key for key in SEEN if key.startswith(prefix)]
+    for prefix in ("hidden", "missing"):
+        assert (await ask(f"/v1/config?prefix={prefix}")).status == 403
     assert [each["id"] for each in (await ask("/v1/members")).json["members"]] == SEEN
     targets = (await ask("/v1/prometheus/targets")).json
     assert [each["targets"] for each in targets] == [[f"{name}:1"] for name in SEEN]

@@ -79,7 +79,7 @@ _EDITS = (
     ("replaced-ring", "a waiting question is judged again", "voters/server/sliced/ring_reads.py", " or not may_read_ring(grant, machine.state, read.ring)", "", VOTER + "a_ring_that_is_replaced_while_a_question_waits_is_not_shown"),
     ("archive-serves-it", "an archive serves only who has the stream", "voters/archive/server.py", "if not grant.has_stream or session", "if session", "e2e/security/test_limited_commands.py::test_a_writer_that_follows_needs_one_folder_and_a_limited_one_is_told_why_not"),
     ("gets-the-stream-key", "only who has the stream gets its key", AUTHORITY, "        if grant.has_stream:\n", "        if True:\n", ISSUE + "a_writer_that_follows_has_the_stream_key_through_renewal_and_rotation"),
-    ("dropped-by-issuing", "issuing again keeps the limit", AUTHORITY, "if held.read_prefixes and not grant.read_prefixes:", "if False:", ISSUE + "issuing_again_does_not_drop_a_limit_on_reading"),
+    ("dropped-by-issuing", "issuing again keeps the limit", AUTHORITY, "if held.read_prefixes and not grant.read_prefixes and not read_all:", "if False:", ISSUE + "issuing_again_does_not_drop_a_limit_on_reading"),
 )  # fmt: skip
 
 MUTANTS = tuple(one(f"read-limit-{name}", *rest) for name, *rest in _EDITS)

@@ -9,8 +9,8 @@ MUTANTS = (
         "trust-turns-on-a-restored-rule",
         "only --confirm turns on a rule that a restore has turned off",
         "dashboard/cli/commands/trust.py",
-        "replace(new, cluster=old.cluster) if old else new",
-        "new",
+        "replace(rule, cluster=old.cluster) if old else rule",
+        "rule",
         TESTS + "test_only_confirm_turns_on_a_rule_of_an_earlier_cluster",
     ),
     one(

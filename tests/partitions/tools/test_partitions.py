@@ -300,9 +300,9 @@ def test_a_wrong_name_is_explained(group):
     assert "a, b" in follow_advice(Ran("partitions", group.name).err).out
 
 
-@pytest.mark.parametrize("options", [("--prefix",), ("--prefix", "--read-prefix")])
+@pytest.mark.parametrize("options", [("--read-all",), ()])
 def test_a_writer_may_be_limited_to_its_group(cluster, group, monkeypatch, options):
-    limits = [word for option in options for word in (option, f"partitions/{group.name}/")]
+    limits = ["--prefix", f"partitions/{group.name}/", *options]
     assert Ran("cert", "issue", group.name, "--role", "writer", *limits).code == 0
     cluster.client.put("partitions/first/drained/w", '{"time_ms": 0}')
     monkeypatch.setenv("TREX_CREDENTIALS", str(cluster.credentials(group.name)))
@@ -322,7 +322,7 @@ def test_a_writer_may_be_limited_to_its_group(cluster, group, monkeypatch, optio
     assert worker.wait(SOON_S) == 0 and group.column("owner") == [None]
 
     listed = {each["group"] for each in Ran("partitions", "--json").rows}
-    assert group.name in listed and ("first" in listed) == ("--read-prefix" not in options)
+    assert group.name in listed and ("first" in listed) == ("--read-all" in options)
     for words in ("add first b", "remove first a", "drain first w --undo", "end-hold first w"):
         ran = Ran("partitions", *words.split())
         assert ran.code == common.REFUSED and f"partitions/{group.name}/" in ran.err, words

@@ -1,14 +1,15 @@
 """Restricts what an HTTP request can read to the prefixes that its caller is allowed to see.
 
 A request for a name outside those prefixes is rejected, whether or not the name exists. Lists and
-changes are filtered. A lease has no name, so a restricted caller sees a lease only through the rows
-that are attached to it.
+changes are filtered, but a list with no readable part is rejected. A lease has no name, so a
+restricted caller sees a lease only through the rows that are attached to it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from itertools import takewhile
+from operator import methodcaller
 from typing import Final
 
 from starlette.types import Scope
@@ -46,14 +47,24 @@ class ReadAccess:
         if limited := self._hiding(name):
             raise RefusedError(403, "forbidden", why_unreadable(limited, what))
 
-    def names(self, names: Ordered[str], prefix: str = "") -> Iterator[str]:
-        """The readable ``names`` that begin with ``prefix``. No other names are visited."""
+    def need_part(self, prefix: str) -> None:
+        """Raise :class:`RefusedError` unless the request may read some names with ``prefix``."""
+        if not any(self._parts(prefix)):
+            self.need(prefix, f"the prefix {prefix[:200]!r}")
+
+    def _parts(self, prefix: str) -> Iterator[str]:
+        """The prefixes of the readable names that begin with ``prefix``, ascending."""
         if (hiding := self._hiding(prefix)) is None:
-            yield from takewhile(lambda name: name.startswith(prefix), names.since(prefix))
+            yield prefix
             return
         for readable in hiding.readable or ():
             if readable.startswith(prefix):
-                yield from self.names(names, readable)
+                yield from self._parts(readable)
+
+    def names(self, names: Ordered[str], prefix: str = "") -> Iterator[str]:
+        """The readable ``names`` that begin with ``prefix``. No other names are visited."""
+        for part in self._parts(prefix):
+            yield from takewhile(methodcaller("startswith", part), names.since(part))
 
     def has_row(self, kind: str, name: str) -> bool:
         """True if the request may read a row. The ``name`` of a claim is the name of the lock or
