@@ -67,13 +67,13 @@ def test_a_careful_reload_notices_a_misnamed_file(tmp_path, name):
 
 
 @pytest.mark.usefixtures("trex_cluster")
-def test_creating_a_ring_warns_if_another_loses_its_label():
-    def create(name):
-        ran = Ran("ring", "create", name, "--prefix", f"{name}/")
-        assert ran.code == 0
-        return ran.err
+def test_a_new_ring_takes_the_label_of_another_only_with_force():
+    def create(name, *options):
+        return Ran("ring", "create", name, "--prefix", f"{name}/", *options)
 
-    assert create("a.b") == ""
-    assert "a-b used to refer to the ring a.b, but now refers to no ring" in create("A.b")
-    assert Ran("ring", "delete", "A.b").code == 0
-    assert "a-b used to refer to the ring a.b, but now refers to the ring a-b" in create("a-b")
+    assert create("a.b").code == 0
+    for name, meaning in [("A.b", "no ring"), ("a-b", "the ring a-b")]:
+        ran = create(name)
+        assert ran.code == 1 and f"the ring a.b, but would then refer to {meaning}" in ran.err
+        assert f"{name}/" not in Ran("ring", "list").out
+    assert create("a-b", "--force").code == 0

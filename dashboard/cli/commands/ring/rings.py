@@ -280,9 +280,14 @@ async def ring_create(
             "this many milliseconds, after enough others have (default: 2000).",
         ),
     ] = None,
+    force: Annotated[
+        bool, typer.Option("--force", help="Create the ring even if another loses its DNS name.")
+    ] = False,
 ) -> Rows:
     """Create the ring NAME. The members whose ids begin with --prefix form this ring, and are not
     in the default ring. There must be no such member yet."""
+    if not force:
+        await _refuse_taken_label(client, name)
     done = await client.rings.create(
         name,
         prefix=prefix,
@@ -293,18 +298,17 @@ async def ring_create(
         remove_after_s=remove_after_s,
         report_after_ms=report_after_ms,
     )
-    await _warn_of_labels(client, name)
     return [{"ring": name, "prefix": prefix, "slot": done.slot}]
 
 
-async def _warn_of_labels(client: Client, new: str) -> None:
-    from trex_paxos.agent.dns.labels import label_warnings
-    from trex_paxos.core.request_errors import TrexError
+async def _refuse_taken_label(client: Client, new: str) -> None:
+    from trex_paxos.agent.dns.labels import why_label_is_taken
+    from trex_paxos.core.request_errors import Unauthorized
 
-    with suppress(TrexError):  # the ring exists, so the command must not fail
+    with suppress(Unauthorized):  # a certificate may create a ring without reading the others
         others = {each.name for each in await client.rings.list()} - {"", new}
-        for warning in label_warnings(new, others):
-            say(f"Warning: {warning}")
+        if why := why_label_is_taken(new, others):
+            end(REFUSED, f"The ring was not created: {why}. Choose another name, or pass --force")
 
 
 @ring_app.command("list")

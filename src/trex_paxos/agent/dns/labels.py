@@ -7,7 +7,7 @@ about such rings.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from typing import Final
 
 DEFAULT: Final = "default"
@@ -31,14 +31,14 @@ def rings_by_label(named: Iterable[str]) -> dict[str, str]:
     }
 
 
-def label_warnings(new: str, others: Collection[str]) -> Iterator[str]:
-    """A warning if one of the ``others`` has lost its label because of the ring ``new``."""
+def why_label_is_taken(new: str, others: Collection[str]) -> str:
+    """Says which of the ``others`` would lose its label to the ring ``new``; empty if none."""
     after = rings_by_label([*others, new])
     for label, ring in rings_by_label(others).items():
         if after.get(label) != ring:
             meaning = f"the ring {new}" if label in after else "no ring"
-            yield (
-                f"the DNS label {label} used to refer to the ring {ring}, but now refers to "
-                f"{meaning}, because both ring names map to that label. If programs look it up, "
-                f"run `trex ring delete {new}` and choose another name"
+            return (
+                f"the DNS label {label} refers to the ring {ring}, but would then refer to "
+                f"{meaning}, because both ring names map to that label"
             )
+    return ""
