@@ -183,6 +183,18 @@ async def test_a_limited_reader_gets_a_whole_ring_or_none(ports):
     assert await text_for("web/") == b"a:1"
 
 
+async def test_a_key_that_is_hidden_from_the_reader_does_not_look_missing(ports):
+    addresses = addresses_of(await ports.serve("http"))
+    source = sources.PortSource(addresses, ports.issue(read_prefixes=("app/",)))
+    async with source.following(60):
+        state = source.facts()
+    for use in ("config.get('db/tls', 0)", "'tls' in keys('db/')", "keys('db/') | list"):
+        with pytest.raises(RenderError, match="may only read what begins with 'app/'"):
+            FileTemplate(f"{{{{ {use} }}}}", "t").text(state)
+    readable = "{{ config.get('app/tls', 0) }} {{ keys('app/') | list }} {{ keys('a') | list }}"
+    assert FileTemplate(readable, "t").text(state) == b"0 [] []"
+
+
 async def test_an_etcd_port_is_refused(ports):
     source = sources.PortSource(addresses_of(await ports.serve("etcd", None)), None)
     with pytest.raises(ConfigError, match="needs a listener's HTTP port"):

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from jinja2 import StrictUndefined, Template, TemplateSyntaxError, Undefined, meta, nodes
+from jinja2.sandbox import SandboxedEnvironment
 
 from trex_paxos.render.flags import FlagSandbox
 from trex_paxos.render.options import RenderError
@@ -19,7 +20,6 @@ from trex_paxos.runtime.files import read_file
 TEMPLATE_BYTES_MAX: Final = 4 << 20
 NAMES: Final = ("members", "serving", "rings", "config", "keys", "var")
 """What a template is given."""
-Sandbox = TypeVar("Sandbox", bound=FlagSandbox)
 
 
 class _TracingFlagSandbox(TracingSandbox, FlagSandbox):
@@ -27,22 +27,22 @@ class _TracingFlagSandbox(TracingSandbox, FlagSandbox):
 
 
 class Compiled:
-    """The template ``source``, which errors call ``name``. Raises :class:`RenderError`."""
+    """The template ``source``, which errors call ``name``. Raises :class:`RenderError`.
+
+    Tracing origins and watching flags slow a template down, so each starts only when needed.
+    """
 
     def __init__(self, source: str, name: str) -> None:
         self._source = source
-        sandbox = _sandbox(FlagSandbox)
+        self.watches_flags = False
         try:
-            tree = sandbox.parse(source)
+            tree = SandboxedEnvironment().parse(source)
             # Not what one run reads: a file's mode is chosen once, and a later run may read more.
             self.reads_keys: Final = any(
                 use.name in ("config", "keys") for use in tree.find_all(nodes.Name)
             )
-            self.template: Template
-            if uses_parsers(tree):  # no other template needs to pay for the tracing
-                self.trace()
-            else:
-                self.template = sandbox.from_string(tree)
+            self._traces = uses_parsers(tree)
+            self.template = self._compile()
         except TemplateSyntaxError as error:
             why = f"{name}, line {error.lineno}: {error.message}".removesuffix(".")
             raise RenderError(f"{why}. Templates use Jinja2 syntax") from error
@@ -51,16 +51,29 @@ class Compiled:
 
     def trace(self) -> None:
         """From now on, pass the origins of values on through filters, methods and operators."""
-        sandbox = _sandbox(_TracingFlagSandbox)
-        self.template = sandbox.template_of(sandbox.parse(self._source))
+        self._traces = True
+        self.template = self._compile()
 
+    def watch_flags(self) -> None:
+        """From now on, also notice when text that means false is passed to a filter or method."""
+        self.watches_flags = True
+        self.template = self._compile()
 
-def _sandbox(kind: type[Sandbox]) -> Sandbox:
-    sandbox = kind(undefined=StrictUndefined, keep_trailing_newline=True)
-    sandbox.policies["json.dumps_kwargs"] = {"sort_keys": True, "default": _for_json}
-    sandbox.tests["none"] = lambda value: value is None or isinstance(value, Absent)
-    sandbox.set_filters(FILTERS | PARSERS | NUMBERS)
-    return sandbox
+    def _compile(self) -> Template:
+        kind: type[SandboxedEnvironment]
+        if self._traces:
+            kind = _TracingFlagSandbox if self.watches_flags else TracingSandbox
+        else:
+            kind = FlagSandbox if self.watches_flags else SandboxedEnvironment
+        sandbox = kind(undefined=StrictUndefined, keep_trailing_newline=True)
+        sandbox.policies["json.dumps_kwargs"] = {"sort_keys": True, "default": _for_json}
+        sandbox.tests["none"] = lambda value: value is None or isinstance(value, Absent)
+        sandbox.filters.update(FILTERS | PARSERS | NUMBERS)
+        if isinstance(sandbox, FlagSandbox):
+            sandbox.watch_filters()
+        if isinstance(sandbox, TracingSandbox):
+            return sandbox.template_of(sandbox.parse(self._source))
+        return sandbox.from_string(self._source)
 
 
 def _for_json(value: object) -> object:

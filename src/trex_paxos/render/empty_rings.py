@@ -6,7 +6,7 @@ members*, from which the file was last rendered. The rest of the file stays up t
 - A last member that is now on standby is dropped, even if that leaves none, because a demoted
   primary must get no requests. It stays only if the template or ``check`` rejects the empty list.
 - A ring without last members is listed as empty, but only a ``check`` can show that the file is
-  still valid. Without one, the whole file is kept. So it is after a restore, when the file may be
+  still valid. Without one, the whole file is kept. It is also kept after a restore, when it may be
   the only list of the servers.
 """
 

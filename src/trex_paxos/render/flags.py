@@ -10,7 +10,7 @@ flags counting as false.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable
 from functools import wraps
 from typing import Any, Final
 
@@ -41,17 +41,16 @@ class Flags:
         self.tested.clear()
         self.used.clear()
 
-    def learn(self) -> bool:
-        """True if the last attempt has shown new flags, and so must be repeated."""
-        new = self.tested - self.used - self.known
-        self.known |= new
-        return bool(new)
+    @property
+    def new(self) -> set[Hashable]:
+        """The flags that the last attempt has taken for true."""
+        return self.tested - self.used - self.known
 
     def setting(self, text: str, origin: Origin) -> str:
         """The ``text`` of a key or a variable, as a template gets it."""
-        if isinstance(text, str) and text.strip().lower() in FALSE:
+        if text.strip().lower() in FALSE:
             return self.false_text(text, origin, origin.name)
-        return with_origin(Text(text), origin) if isinstance(text, str) else text
+        return with_origin(Text(text), origin)
 
     def false_text(self, text: str, origin: Origin, name: Hashable) -> str:
         """``text``, which means false. ``name`` tells it from other values in later runs."""
@@ -130,12 +129,12 @@ def _dumps(value: object, default: Callable[[object], object], **options: Any) -
 class FlagSandbox(SandboxedEnvironment):
     """Notes the uses that text cannot notice itself, because C code reads its characters."""
 
-    def set_filters(self, filters: Mapping[str, Callable[..., Any]]) -> None:
-        """Add ``filters`` to Jinja2's own. Call this once."""
+    def watch_filters(self) -> None:
+        """Call this once, after all filters are added."""
         self.policies["json.dumps_function"] = _dumps
         self.filters = {
             name: each if name in _NOT_USES else _noting_uses(each)
-            for name, each in {**self.filters, **filters}.items()
+            for name, each in self.filters.items()
         }
 
     def call(self, context: Context, function: Any, /, *args: Any, **options: Any) -> Any:

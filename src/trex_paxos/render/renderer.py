@@ -320,7 +320,6 @@ class Renderer:
     async def _try_to_write(self) -> bool:
         """True if the file has changed."""
         facts, has_written, why_kept = self._facts, False, ""
-        self.empty_rings = None
         try:
             if facts is not None:
                 if self._trial.must_run:  # only now, or it might run before the write and after it

@@ -241,7 +241,8 @@ class PortSource:
         # A limit on reading may hide the keys that define the rings.
         is_limited = "default" not in self._readable
         rings = self._readable if is_limited else specs_in(config, config)
-        return Facts(self._watch.slot, config, members, rings, is_limited)
+        grant = self._dialer.grant if is_limited and self._address.is_tls else None
+        return Facts(self._watch.slot, config, members, rings, is_limited, grant)
 
     async def next_delivery(self) -> Delivery:
         """See :class:`Source`."""

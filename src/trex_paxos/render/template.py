@@ -12,7 +12,8 @@ from typing import Final, NamedTuple
 from jinja2 import StrictUndefined, Undefined
 from msgspec.structs import replace
 
-from trex_paxos.core.metadata.commands import BytesEntry, Change, ConfigEntry, Member
+from trex_paxos.core.access import Grant, cut, may_read, why_unreadable
+from trex_paxos.core.metadata.commands import BytesEntry, Change, ConfigEntry, Member, prefix_end
 from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.restoring import is_missed
 from trex_paxos.core.metadata.members.serving import serving_among
@@ -44,6 +45,8 @@ class Facts(NamedTuple):
     rings: RingSpecs
     is_limited: bool = False
     """True if a limit on reading hides a part of the cluster. Only ``rings`` are then whole."""
+    grant: Grant | None = None
+    """The permissions with which ``config`` was read, if they are known and may limit it."""
 
 
 class _UnusableRingsError(Exception):
@@ -68,10 +71,8 @@ class _Reads:
 class _Keys(Mapping[str, object]):
     """The keys that begin with ``prefix``, by the rest of their names."""
 
-    def __init__(
-        self, entries: Mapping[str, ConfigEntry], reads: _Reads, flags: Flags, prefix: str
-    ) -> None:
-        self._entries = entries
+    def __init__(self, facts: Facts, reads: _Reads, flags: Flags, prefix: str) -> None:
+        self._entries, self._grant = facts.config, facts.grant
         self._flags = flags
         self._reads = reads
         self._prefix = str(prefix)
@@ -79,7 +80,12 @@ class _Keys(Mapping[str, object]):
     def __contains__(self, name: object) -> bool:
         key = f"{self._prefix}{name}"
         self._reads.keys.add(key)
-        return key in self._entries
+        if key in self._entries:
+            return True
+        # A hidden key must not look missing, or the file would get the template's default.
+        if self._grant and not may_read(self._grant, key):
+            raise RenderError(why_unreadable(self._grant, f"the key {key!r}"))
+        return False
 
     def __getitem__(self, name: str) -> object:
         key = f"{self._prefix}{name}"
@@ -98,6 +104,12 @@ class _Keys(Mapping[str, object]):
     def __iter__(self) -> Iterator[str]:
         self._reads.key_prefixes.add(self._prefix)
         keys = sorted(key for key in self._entries if key.startswith(self._prefix))
+        if (
+            not keys
+            and self._grant
+            and not cut(self._grant, self._prefix, prefix_end(self._prefix))
+        ):
+            raise RenderError(why_unreadable(self._grant, f"the prefix {self._prefix!r}"))
         return (key.removeprefix(self._prefix) for key in keys)
 
     def __len__(self) -> int:
@@ -110,9 +122,10 @@ class _Keys(Mapping[str, object]):
 class _Variables(dict[str, object]):
     """The ``var`` of a template."""
 
-    def __init__(self, values: Mapping[str, str], flags: Flags, option: str) -> None:
+    def __init__(self, values: Mapping[str, object], flags: Flags, option: str) -> None:
         for name, value in values.items():
-            self[name] = flags.setting(value, Origin(f"the variable {name!r}"))
+            origin = Origin(f"the variable {name!r}")
+            self[name] = flags.setting(value, origin) if isinstance(value, str) else value
         self._option = option
 
     def __missing__(self, name: str) -> Undefined:
@@ -223,18 +236,27 @@ class FileTemplate:
         while True:  # each further attempt knows of more flags or unusable rings, or traces
             try:
                 text = self._attempt(facts)
-                if not self._flags.learn():
+                if not self._learn_flags():
                     self._refuse_filtered_out(facts, text)
                     return text
             except LostOriginError:
                 self._compiled.trace()
             except Exception as error:  # a template can raise anything
-                if self._flags.learn():  # the error may be in a branch that a flag turns off
+                if self._learn_flags():  # the error may be in a branch that a flag turns off
                     continue
                 if not isinstance(error, _UnusableRingsError) or not self._empty.learn(error.whys):
                     kind = IdleRingError if isinstance(error, IdleRingError) else RenderError
                     raise kind(f"{self._place_of(error)}: {error}") from error
                 self._left_out_earlier = self.left_out
+
+    def _learn_flags(self) -> bool:
+        """True if the last attempt may have taken a flag for true, and so must be repeated."""
+        new = self._flags.new
+        if self._compiled.watches_flags:
+            self._flags.known |= new
+        elif new:
+            self._compiled.watch_flags()
+        return bool(new)
 
     def _attempt(self, facts: Facts) -> bytes:
         """Run the template until it leaves out no further member."""
@@ -290,7 +312,7 @@ class FileTemplate:
             return self._list(facts, ring, "serving", lambda each: serving_among(each).members)
 
         def keys(prefix: str) -> _Keys:
-            return _Keys(facts.config, self._reads, self._flags, prefix)
+            return _Keys(facts, self._reads, self._flags, prefix)
 
         text = self._compiled.template.render(
             {ROSTER: self._roster},

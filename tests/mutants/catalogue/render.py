@@ -52,8 +52,8 @@ MUTANTS = (
         "render-no-sandbox",
         TEXT,
         "src/trex_paxos/render/compiling.py",
-        "    sandbox.set_filters(",
-        "    sandbox.is_safe_attribute = lambda *_: True\n    sandbox.set_filters(",
+        "jinja2.sandbox import ",
+        "jinja2 import Environment as ",
         OF_TEMPLATE + "the_sandbox_hides_the_row",
     ),
     one(
@@ -119,6 +119,14 @@ MUTANTS = (
         '"linearizable"',
         '"local"',
         OF_FOLLOWING + "a_state_that_no_voter_confirms_is_not_used",
+    ),
+    one(
+        "render-hidden-key",
+        "a hidden key does not look missing",
+        SOURCES,
+        "rings, is_limited, grant)",
+        "rings, is_limited)",
+        OF_FOLLOWING + "a_key_that_is_hidden_from_the_reader_does_not_look_missing",
     ),
     one(
         "render-part-of-a-ring",
