@@ -220,7 +220,7 @@ class FileTable(Struct, frozen=True):
     then: Shell = ""
     """A command to run after each change. It is retried until it succeeds."""
     allow_empty: bool = False
-    """Write the file even if a list of members, or the whole text, is empty."""
+    """Write an empty list of members, or an empty text. Otherwise, a ring keeps its last members."""
     var: dict[str, str] = {}
     """Template variables, such as `{ zone = "${ZONE}" }`."""
     pause: float = 0.0
