@@ -220,7 +220,7 @@ class FileTable(Struct, frozen=True):
     then: Shell = ""
     """A command to run after each change. It is retried until it succeeds."""
     allow_empty: bool = False
-    """Write an empty list of members, or an empty text. Otherwise, a ring keeps its last members."""
+    """Write an empty text, and list an empty ring as empty instead of keeping its last members."""
     var: dict[str, str] = {}
     """Template variables, such as `{ zone = "${ZONE}" }`."""
     pause: float = 0.0
