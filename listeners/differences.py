@@ -28,6 +28,10 @@ from trex_paxos.runtime.logs import log_event
 
 REST_RATIO: Final = 50
 """Pause after hashing the state, as a multiple of the CPU time that hashing took."""
+OTHER_HISTORY: Final = (
+    "has data from another history: the log of a majority of the voters does not contain its slot "
+    "{:,}. That happens if voters are formatted again, or started from old copies of their disks"
+)
 
 _log = logging.getLogger("trex.listener")
 
@@ -62,6 +66,7 @@ class Differences:
     def use(self, replica: MachineReplica[MetadataMachine]) -> None:
         """Compare ``replica`` from now on, and forget the previous replica."""
         self._replica = replica
+        self._is_other_history = False
         self._comparison = ListenerComparison(replica.hashes)
         self._compared: tuple[Fingerprints | None, int] = None, 0
         """The hashes that were heard last, and the replica's slot at that time."""
@@ -80,6 +85,11 @@ class Differences:
             self._is_resting, began_s = True, time.thread_time()
             self._captured.put_nowait((replica, replica.capture(), time.thread_time() - began_s))
 
+    def set_other_history(self, is_other: bool) -> None:
+        """Record whether the voters' log is known not to contain the replica's slots."""
+        self._is_other_history = is_other
+        self._conclude()
+
     async def run(self) -> None:
         """Hash the captured states in a thread, until cancelled."""
         thread = Workers("trex-compare")
@@ -96,8 +106,13 @@ class Differences:
             thread.close()
 
     def _conclude(self) -> None:
-        before, self.since = self.since, self._comparison.differs_since
-        self.why = listener_words(self.since) if self.since else ""
+        before = self.since
+        if self._is_other_history:
+            self.since = self._replica.applied
+            self.why = OTHER_HISTORY.format(self.since)
+        else:
+            self.since = self._comparison.differs_since
+            self.why = listener_words(self.since) if self.since else ""
         if self.since and not before:
             self._on_divergence()
             why = f"Listener {self._name} {self.why}. {LISTENER_ADVICE}"

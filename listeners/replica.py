@@ -73,6 +73,7 @@ from trex_paxos.listeners.differences import Differences
 from trex_paxos.listeners.following.access import Access
 from trex_paxos.listeners.following.built_rings import BuiltRings
 from trex_paxos.listeners.following.catching_up import CatchingUp, Jump, jump_to
+from trex_paxos.listeners.following.history_check import HistoryCheck
 from trex_paxos.listeners.following.learning import Learning
 from trex_paxos.listeners.following.logs import LOG, log, log_failure
 from trex_paxos.listeners.following.machine_check import MachineCheck
@@ -225,6 +226,12 @@ class ListenerReplica:
         """Until this time of ``time.monotonic``, the replica asks for every tip and report, even in
         a quiet stream.
         """
+        self._history = HistoryCheck(
+            name,
+            self.network,
+            lambda: (self._replica.applied, self._replica.chain),
+            self.differences.set_other_history,
+        )
         self.catching_up: Final = CatchingUp(
             self.network,
             self._learning,
@@ -233,6 +240,7 @@ class ListenerReplica:
             self._may_skip,
             self.now_ms,
             lambda: self._replica.genesis,
+            self._history,
         )
         self._slots = SlotWaiters()
         self.barrier: Final = ReadBarrier(self.network.conversation, self._reach, self.counters)
@@ -433,7 +441,10 @@ class ListenerReplica:
         if message.leading and 0 <= age_ms < LED_MS and self.machine_check.may_apply:
             # Slots that a new leader proposes again may have been acknowledged by the previous
             # leader.
-            self.readiness.require(max(message.tip_slot, digest.proposed))
+            slot = max(message.tip_slot, digest.proposed)
+            if slot >= self.loaded_slot:  # else the store may be of another history
+                self.readiness.require(slot)
+        self._history.look()
         if helper := self.network.quiet.helper_in(message):
             self._learn(HelperHeard(helper.instance, able=True, now_ms=self.now_ms()))
         self.differences.hear(digest.agreed)
@@ -494,6 +505,7 @@ class ListenerReplica:
         """Give the machine's state to the readers, and its voters to the network."""
         self.state = self._replica.machine.state  # before applied: other threads read both
         self.kept.applied = self._replica.applied
+        self._history.advanced()
         self._show()
         if self._replica.eras is not self._eras:
             self._use_eras()
@@ -653,6 +665,7 @@ class ListenerReplica:
         yield from (self.barrier.run, self.differences.run)
         if self.network.asks_voters:
             yield partial(self.catching_up.ask_majority, self.barrier, self.readiness)
+            yield self._history.run
         if self.storage is not None and self.storage.backfill is not None:
             yield self.storage.backfill.run
 
