@@ -167,10 +167,10 @@ class MemoryReads(ABC):
             self._check_has_slot()
         self._check_at_s = monotonic() + CHECK_S
 
-    def _not_caught_up(self, unknown: str = "which keys and members exist") -> NotReadyError:
+    def _not_caught_up(self) -> NotReadyError:
         return NotReadyError(
-            f"listener {self._own_name()} has not caught up since it started, so it may not "
-            f"know {unknown}. Call wait_ready() first, or last_known() if stale data is acceptable"
+            f"listener {self._own_name()} has not caught up since it started, so its answer could "
+            "be wrong. Call wait_ready() first, or last_known() if stale data is acceptable"
         )
 
     def _is_ready(self, replica: ListenerReplica) -> bool:
@@ -192,10 +192,10 @@ class MemoryReads(ABC):
     _routing_view = _view
     """As :meth:`_view`, but never waits. The caller refuses a view that is not confirmed."""
 
-    def _confirmed_view(self, unknown: str) -> ListenerView:
+    def _confirmed_view(self) -> ListenerView:
         view = self._routing_view()
         if not view.confirmed:
-            raise self._not_caught_up(unknown)
+            raise self._not_caught_up()
         return view
 
     def last_known(self) -> ListenerView:
@@ -292,7 +292,7 @@ class MemoryReads(ABC):
         """
         view = self._routing_view()
         if not view.confirmed:  # checked here, because one more call slows each request
-            raise self._not_caught_up("which members serve")
+            raise self._not_caught_up()
         return view.pick(key, ring)
 
     def picks(self, key: str | bytes, count: int = 2, ring: str = "") -> tuple[Pick, ...]:
@@ -307,7 +307,7 @@ class MemoryReads(ABC):
 
         Raises the same errors as :meth:`pick`, and ``ValueError`` if ``count`` is below 1.
         """
-        return self._confirmed_view("which members serve").picks(key, count, ring)
+        return self._confirmed_view().picks(key, count, ring)
 
     def cache_stamp(self, key: str | bytes, member: str, ring: str = "") -> int | None:
         """Return a stamp that tells ``member`` if its cached value for ``key`` is still valid.
@@ -336,7 +336,7 @@ class MemoryReads(ABC):
 
         Raises the same errors as :meth:`pick`.
         """
-        return self._confirmed_view("which members serve").cache_stamp(key, member, ring)
+        return self._confirmed_view().cache_stamp(key, member, ring)
 
     def owners(self, key: str | bytes, *, ring: str = "") -> tuple[Owner, ...]:
         """Return all owners of ``key``, in ring order, as of slot :attr:`applied`.
@@ -353,7 +353,7 @@ class MemoryReads(ABC):
         Raises :class:`NotReadyError` until the listener has caught up, and :class:`NoRingError` if
         the ring does not exist.
         """
-        return self._confirmed_view("which owners are current").owners(key, ring=ring)
+        return self._confirmed_view().owners(key, ring=ring)
 
     def writers(self, key: str | bytes, *, ring: str = "") -> tuple[str, ...]:
         """Return the ids of the members that must receive a write of ``key``.
@@ -368,7 +368,7 @@ class MemoryReads(ABC):
         Raises :class:`NotReadyError` until the listener has caught up, and :class:`NoRingError` if
         the ring does not exist.
         """
-        view = self._confirmed_view("all the members that must receive this write")
+        view = self._confirmed_view()
         state, name = view.state, known_ring(view, ring)
         if warning := self._warning_due(state, name):
             warnings.warn(warning, stacklevel=2)
@@ -411,7 +411,7 @@ class MemoryReads(ABC):
         Raises :class:`NotReadyError` before the listener is ready, and :class:`NoPartitionError`
         for an unknown group or name.
         """
-        view = self._confirmed_view("who owns a partition")
+        view = self._confirmed_view()
         found = route_of(view.state.config, group, key)
         if found is None:
             why = why_no_route(view.state.config, group, key)

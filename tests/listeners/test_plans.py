@@ -62,7 +62,7 @@ async def test_a_quiet_cluster_does_not_keep_a_restarted_node_waiting(backbone, 
         assert listener.applied == slot and not listener.ready
         with pytest.raises(NotReadyError, match="Call wait_ready"):
             listener.writers("key")
-        with pytest.raises(NotReadyError, match="which owners are current"):
+        with pytest.raises(NotReadyError, match="has not caught up"):
             listener.owners("key")
         with anyio.fail_after(DEADLINE_S):
             plan = await anext(listener.fetches())

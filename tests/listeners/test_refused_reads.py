@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from anyio.to_thread import run_sync
+from msgspec.structs import replace
 
 from tests.credentials import folder
 from tests.listeners.backbone import DEADLINE_S, QUICK, backbone, cluster, following
@@ -18,6 +20,8 @@ from trex_paxos.core.monitoring.comparison import ListenerComparison
 from trex_paxos.listeners import DeadlineError, NotReadyError, Progress
 from trex_paxos.listeners.blocking import BlockingListener
 from trex_paxos.listeners.following.progress import Readiness
+from trex_paxos.listeners.listener import replica_of
+from trex_paxos.listeners.sql.queries import SqlInvalidError
 
 __all__ = ["backbone"]
 READS = (
@@ -182,3 +186,26 @@ async def test_a_diverged_listener_keeps_only_sql_status_and_last_known(
         assert_answers(listener)
         assert (await anext(changes)).slot == later
         assert (await http.get(f"/v1/config/flag?after={later}&wait=10ms")).status_code == 200
+
+
+async def test_slot_at_refuses_recent_times_only_while_the_data_is_old(
+    backbone, tmp_path, monkeypatch
+):
+    async def slot_at(listener, seconds_ago, read="local"):
+        time = datetime.now(UTC) - timedelta(seconds=seconds_ago)
+        result = await listener.sql("SELECT slot_at(?)", params=[time.isoformat()], read=read)
+        return result.rows[0][0]
+
+    slot = backbone.append(replace(put("flag", "on"), time_ms=1_000_000))
+    async with following(backbone, directory=tmp_path) as listener:
+        await listener.wait_ready(DEADLINE_S)
+        monkeypatch.setattr(replica_of(listener), "age_ms", lambda: 1000)
+        assert await slot_at(listener, -3600) == slot
+        monkeypatch.setattr(replica_of(listener), "age_ms", lambda: 3_600_000)
+        assert await slot_at(listener, 3595) == slot
+        assert await slot_at(listener, 0, "linearizable") == slot
+        with pytest.raises(SqlInvalidError, match="too recent"):
+            await slot_at(listener, 1800)
+        monkeypatch.setattr(replica_of(listener), "age_ms", lambda: -1)
+        with pytest.raises(SqlInvalidError, match="can answer is 1970-01-01 00:16:40 UTC"):
+            await slot_at(listener, 7200)

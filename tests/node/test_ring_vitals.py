@@ -103,7 +103,7 @@ async def test_a_ring_is_built_off_the_loop_and_only_when_its_places_change(monk
     monkeypatch.setattr(ring_vitals, "ring_of", ring_of)
     feed, figures = NodeFeed(), RingFigures()
     names = feed.form("abc")
-    listener = SimpleNamespace(state=feed.metadata)
+    listener = SimpleNamespace(state=feed.metadata, last_known=lambda: listener)
     with anyio.fail_after(60):
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(figures.follow, listener)
@@ -133,7 +133,8 @@ async def test_a_reported_node_is_named_and_stuck_until_its_report_is_old(monkey
 
     monkeypatch.setattr(ring_vitals, "REPORT_S", 0)
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(figures.follow, SimpleNamespace(state=feed.metadata))
+        view = SimpleNamespace(state=feed.metadata)
+        tasks.start_soon(figures.follow, SimpleNamespace(last_known=lambda: view))
         await until_async(lambda: figures.newest)
         monkeypatch.setattr(health, "RECENT_MS", 0)
         await until_async(lambda: figures.newest[0].stuck_nodes == 1)

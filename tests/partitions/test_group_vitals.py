@@ -72,6 +72,7 @@ async def test_the_figures_follow_the_listener(monkeypatch):
     monkeypatch.setattr(group_vitals, "REPORT_S", 0)
     figures = GroupFigures()
     listener = SimpleNamespace(state=state_of(group("g", 1) | working("g", "w", "0")), ready=True)
+    listener.last_known = lambda: listener
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(figures.follow, listener)
         await until_async(lambda: figures.newest)

@@ -280,14 +280,25 @@ class ListenerThread:
         return self._view()
 
     def _view(self) -> ListenerView | None:
-        """The listener's copy. Until the listener has caught up, only a store's state will do."""
+        """The listener's copy, unless it has diverged. Until the listener has caught up, only a
+        store's state will do."""
         if (listener := self._listener) is None:
             return None
         try:
             view = listener.last_known()
         except Exception:  # noqa: BLE001 - the listener's failure, which `_part` reports
             return None
-        return view if listener.ready or (listener.directory and not view.confirmed) else None
+        if listener.ready:
+            return view
+        return view if listener.directory and not (view.confirmed or self._divergence()) else None
+
+    def _divergence(self) -> str:
+        """How the listener's data differs from the voters'; "" if it does not."""
+        if (listener := self._listener) is None:
+            return ""
+        from trex_paxos.listeners.listener import replica_of
+
+        return replica_of(listener).differences.why
 
     def files(self) -> list[Answer]:
         """A row for each file."""
@@ -313,6 +324,8 @@ class ListenerThread:
             yield Undone(Fault.RELOAD_REFUSED, "")
 
     def _why_not_ready(self) -> str:
+        if why := self._divergence():
+            return f"the agent {why}. See docs/troubleshooting.md#replicas-differ"
         return self._part.error or "the agent is waiting for the voters"
 
     async def _run(self) -> None:

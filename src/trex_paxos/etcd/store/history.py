@@ -55,7 +55,7 @@ class KeyHistory:
         bytes_max: int = HISTORY_BYTES,
         events_max: int = HISTORY_EVENTS_MAX,
     ) -> None:
-        self.state = listener.last_known().state
+        self.state = replica_of(listener).state
         """The state after the newest revision."""
         self.first = 0
         """All events from this revision on are kept. A watcher that needs older events is lost."""

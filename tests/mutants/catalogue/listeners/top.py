@@ -273,6 +273,40 @@ MUTANTS = (
         "listeners/store/test_private.py::test_only_the_owner_can_read_the_files_of_a_sqlite_storage",
     ),
     one(
+        "refused-read-history-one-voter",
+        "only a majority shows that data is from another history",
+        "listeners/following/history_check.py",
+        "Majority(voters).promise(against) is Tally.WIN",
+        "bool(against)",
+        "listeners/test_other_history.py::test_one_voter_with_another_history_proves_nothing",
+    ),
+    one(
+        "refused-read-history-lagging",
+        "a voter that may lag does not show another history",
+        "listeners/following/history_check.py",
+        "0 <= answer.age_ms < held_ms",
+        "0 <= answer.age_ms",
+        "listeners/test_other_history.py"
+        "::test_a_short_log_proves_nothing_unless_it_was_just_confirmed",
+    ),
+    one(
+        "refused-read-history-dns",
+        "DNS does not serve a store of another history",
+        "src/trex_paxos/agent/following.py",
+        "(view.confirmed or self._divergence())",
+        "view.confirmed",
+        "listeners/test_other_history.py::test_data_of_another_history_is_not_served",
+    ),
+    one(
+        "refused-read-recent-time",
+        "slot_at refuses times that the listener knows nothing about",
+        "listeners/listener.py",
+        "known_until_ms=until_ms,",
+        "known_until_ms=None,",
+        "listeners/test_refused_reads.py"
+        "::test_slot_at_refuses_recent_times_only_while_the_data_is_old",
+    ),
+    one(
         "refused-read-frozen",
         "a listener that no longer follows refuses to read an old state",
         "listeners/reads.py",
