@@ -90,7 +90,9 @@ async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Res
     has the whole state instead: discard your copy. It comes first with `since=0`, and whenever the
     listener does not know each change after your last event.
     """
-    about = asked(request, Since)
+    about, access = asked(request, Since), ReadAccess(request.scope)
+    if about.kind not in ("lease", "claim"):  # their keys are numbers
+        access.need_part(about.prefix)
     watch.check_not_diverged()
     since = about.since
     if last := request.headers.get("last-event-id"):
@@ -100,7 +102,7 @@ async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Res
     else:
         if since is None:  # a listener that is not ready cannot tell which changes are new
             since = watch.listener.applied if await watch.is_ready() else 0
-        stream = events(watch, stored, since, about, ReadAccess(request.scope))
+        stream = events(watch, stored, since, about, access)
     headers = {**PLAIN, **_UNBUFFERED, **slot_headers(watch.listener.applied)}
     return StreamingResponse(stream, 200, headers, EVENTS)
 

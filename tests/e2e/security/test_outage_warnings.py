@@ -91,8 +91,8 @@ def test_revoking_a_voter_that_the_majority_needs_requires_force(cluster):
     held = Credentials(cluster.credentials("voter-2"), config_of(cluster).cluster_id_bytes)
     until_said(cluster, "Voter 1 has a certificate that was revoked")
     for who in ("voter-2", held.holder.serial):
-        code, said = trex(cluster, "cert", "revoke", who, *PATIENT)
-        assert code == 1 and "would stop all writes" in said
+        ran = Ran("cert", "revoke", who, "--config", str(cluster.config_path), *PATIENT)
+        assert ran.code == 1 and "would stop all writes" in ran.err
     assert held.holder.serial not in succeeds(cluster, "config", "get", "--raw", "trex/revoked")
     succeeds(cluster, "cert", "revoke", "voter-1", *PATIENT)  # the majority does not need it
     _, said = trex(cluster, "cert", "revoke", held.holder.serial, "--force")

@@ -58,6 +58,7 @@ async def test_lists_are_cut_and_other_things_are_refused_whether_they_exist_or_
         assert [each["key"] for each in entries] == [key for key in SEEN if key.startswith(prefix)]
     for prefix in ("hidden", "missing"):
         assert (await ask(f"/v1/config?prefix={prefix}")).status == 403
+        assert (await ask(f"/v1/changes?prefix={prefix}")).status == 403
     assert [each["id"] for each in (await ask("/v1/members")).json["members"]] == SEEN
     targets = (await ask("/v1/prometheus/targets")).json
     assert [each["targets"] for each in targets] == [[f"{name}:1"] for name in SEEN]
