@@ -49,6 +49,8 @@ class ReadAccess:
 
     def need_part(self, prefix: str) -> None:
         """Raise :class:`RefusedError` unless the request may read some names with ``prefix``."""
+        # A watch waits for the listener by listing its own prefix plus the last character.
+        prefix = prefix.rstrip("\U0010ffff")
         if not any(self._parts(prefix)):
             self.need(prefix, f"the prefix {prefix[:200]!r}")
 

@@ -103,3 +103,12 @@ async def test_a_prefix_outside_the_limit_is_refused_instead_of_staying_silent(p
     client = await ports.client(ports.issue(read_prefixes=("billing/",)))
     with pytest.raises(Unauthorized, match=r"may only read .*'billing/'.*--read-prefix"):
         await following(client.watch("secrets/", via=await ports.serve("http"), since=0))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_prefix_that_is_wider_than_the_limit_shows_the_readable_part(ports, kind):
+    client = await ports.client(ports.issue(read_prefixes=(ports.prefix + "seen/",)))
+    async with client.watch(ports.prefix, via=await ports.serve(kind)) as watch:
+        await ports.admin.put(ports.prefix + "hidden", "1")
+        slot = (await ports.admin.put(ports.prefix + "seen/a", "1")).slot
+        assert (await following(watch)).slot == slot
