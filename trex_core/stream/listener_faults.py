@@ -13,16 +13,6 @@ from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.stream.freshness import NEVER, OLD_MS
 from trex_paxos.core.wire.messages import ListenerReport, Problem, Seat
 
-OVERRIDE_WORDS: Final = (
-    "has no --users, and a --client-ca that may also cover the certificates of a trust rule. At "
-    "its ports, those certificates then have all the permissions of its write credentials, "
-    "whatever the rule allows"
-)
-OVERRIDE_ADVICE: Final = (
-    "Restart the listener without --client-ca, since the rule accepts those certificates anyway. "
-    "If other callers need that option, add --users, so that only the listed users get in."
-)
-
 
 class Fault(StrEnum):
     """A fault of a listener. The values travel in a voter's status."""
@@ -31,7 +21,6 @@ class Fault(StrEnum):
     OLD_RING = "old_ring"
     STORE_STOPPED = "store_stopped"
     OLD_FILE = "old_file"
-    OVERRIDES_RULE = "overrides_rule"
     VANISHED = "vanished"
     STALE_FILE = "stale_file"
     CANNOT_JOIN = "cannot_join"
@@ -102,8 +91,6 @@ def faults_of(report: ListenerReport, level: int, *, is_silent: bool) -> Iterato
         yield Fault.STORE_STOPPED
     if report.has_old_file:
         yield Fault.OLD_FILE
-    if report.overrides_rule:
-        yield Fault.OVERRIDES_RULE
     if report.problems:
         yield from problems_of(report)
 

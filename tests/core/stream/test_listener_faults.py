@@ -109,7 +109,6 @@ def test_only_the_age_counts_if_a_listener_reports_one():
         ("too_old", {"level_known": 8}),
         ("old_ring", {"age_ms": OLD_MS + 1}),
         ("store_stopped", {"is_store_stopped": True}),
-        ("overrides_rule", {"overrides_rule": True}),
         ("old_file", {"has_old_file": True}),
     ],
 )

@@ -26,7 +26,6 @@ def heard(**fields):
         ({"level_known": 8}, ["listener_too_old"]),
         ({"age_ms": 12_000}, ["listener_old_ring"]),
         ({"is_store_stopped": True}, ["listener_store_stopped"]),
-        ({"overrides_rule": True}, ["listener_overrides_rule"]),
         ({"has_old_file": True}, ["listener_old_file"]),
     ],
 )
