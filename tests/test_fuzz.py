@@ -114,6 +114,7 @@ KNOWN = {
     "src/trex_paxos/service/dumps/dumping.py": "dumps.dump",
     "src/trex_paxos/service/shards/groups.py": None,  # the result of a request, from a voter by TLS
     "trex_core/metadata/encoding.py": "metadata.state_from",
+    "trex_core/metadata/open_lists.py": "metadata.decode_question",
     "trex_core/metadata/plans.py": "metadata.plan_of",
     "trex_core/metadata/nodes/faults.py": "node.report",
     "trex_core/metadata/nodes/notes.py": "node.wait_note",

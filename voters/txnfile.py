@@ -108,15 +108,13 @@ def member_fields(member: Member) -> dict[str, Any]:
 
 def _plain(value: object) -> Any:  # noqa: ANN401
     match value:
-        case BytesEntry(key=key, slot=slot, raw=raw):
-            return {
-                "key": key,
-                "value": None,
-                "slot": slot,
-                _BASE64: base64.b64encode(raw).decode(),
-            }
-        case ConfigEntry(key=key, value=text, slot=slot):
-            return {"key": key, "value": text, "slot": slot}
+        case ConfigEntry(key=key, value=text, slot=slot, lease=lease):
+            fields = {"key": key, "value": text, "slot": slot}
+            if lease:
+                fields["lease"] = lease
+            if isinstance(value, BytesEntry):
+                fields[_BASE64] = base64.b64encode(value.raw).decode()
+            return fields
         case Lease(ttl_ms=ttl_ms, granted_slot=slot):
             return {"ttl_ms": ttl_ms, "granted_slot": slot}
         case Member():
