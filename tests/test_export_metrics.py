@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 import time
@@ -75,11 +76,13 @@ def test_a_stale_listener_shows_until_it_is_closed(cluster, monkeypatch):
     assert (scraped("trex_ready"), scraped("trex_listener_age_seconds")) == (1, 0)
 
 
-def test_a_failed_listener_shows_until_it_is_reopened(cluster):
-    scraped, listener = Scraped(), cluster.listener(name="app")
+def test_a_failed_listener_shows_until_it_is_reopened(cluster, tmp_path):
+    scraped, listener = Scraped(), cluster.listener(name="app", directory=tmp_path / "store")
+    until(lambda: scraped("trex_store_free_bytes"))
     listener._listener._replica.failure = RuntimeError("failed")
     with suppress(RuntimeError):
         listener.close()
+    shutil.rmtree(tmp_path / "store")
     assert scraped("trex_ready") == 0
     cluster.listener(name="app")
     until(lambda: scraped("trex_ready") == 1)

@@ -49,7 +49,7 @@ _METRICS: Final = {metric.name: metric for metric in LISTENER}
 _NACKS: Final = _METRICS["trex_nack_sent_total"]
 
 
-def export_metrics(registry: CollectorRegistry = REGISTRY) -> None:
+def export_metrics(registry: CollectorRegistry | None = None) -> None:
     """Add the metrics of this process's listeners and clients to your own Prometheus metrics.
 
     Call this once when your program starts, before or after you open them. It also covers forked
@@ -57,7 +57,7 @@ def export_metrics(registry: CollectorRegistry = REGISTRY) -> None:
 
     - ``registry``: the registry that your program serves, if that is not the default one.
     """
-    _start(registry)
+    _start(REGISTRY if registry is None else registry)
 
 
 @functools.cache  # a second call must not register the names again
