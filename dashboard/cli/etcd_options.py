@@ -50,6 +50,15 @@ KeepOthers = Annotated[
         "compare them.",
     ),
 ]
+AllowLowerRevisions = Annotated[
+    bool,
+    typer.Option(
+        "--allow-lower-revisions",
+        envvar="TREX_CONFIG_IMPORT_ALLOW_LOWER_REVISIONS",
+        help="Import even if the keys get lower revisions than they had in etcd. That breaks "
+        "Kubernetes, fencing tokens, and clients that keep a revision.",
+    ),
+]
 Cacert = Annotated[
     Path | None,
     typer.Option(

@@ -442,6 +442,7 @@ def config_import(
     overwrite: etcd_options.Overwrite = False,
     prune: etcd_options.Prune = False,
     keep_others: etcd_options.KeepOthers = False,
+    allow_lower_revisions: etcd_options.AllowLowerRevisions = False,
     cacert: etcd_options.Cacert = None,
     cert: etcd_options.Cert = None,
     key: etcd_options.CertKey = None,
@@ -464,8 +465,12 @@ def config_import(
     if from_etcd is None:
         if file is None or format_ is None:
             end(USAGE, "Give a FILE and its --format, or --from-etcd URL")
-        if overwrite or prune or keep_others or users:
-            end(USAGE, "--overwrite, --prune, --keep-others and --users are only for --from-etcd")
+        if overwrite or prune or keep_others or allow_lower_revisions or users:
+            end(
+                USAGE,
+                "--overwrite, --prune, --keep-others, --allow-lower-revisions and --users are only "
+                "for --from-etcd",
+            )
         _import_file(call, file, format_, skip_binary=skip_binary, dry_run=dry_run)
         return
     if file is not None or skip_binary:
@@ -485,7 +490,9 @@ def config_import(
         from trex_paxos.etcd.cli.move_users import move_users
 
         move_users(access, users, dry_run=dry_run)
-    move(call, access, Permits(overwrite, prune, keep_others), dry_run=dry_run)
+    move(
+        call, access, Permits(overwrite, prune, keep_others, allow_lower_revisions), dry_run=dry_run
+    )
 
 
 def _import_file(call: Call, file: Path, format_: str, *, skip_binary: bool, dry_run: bool) -> None:

@@ -22,7 +22,7 @@ from trex_paxos.dashboard.local import Child, LocalCluster
 MANUAL = README.parent / "docs" / "add-ons" / "etcd.md"
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
 PATIENT = {"ETCDCTL_COMMAND_TIMEOUT": "60s", "ETCDCTL_DIAL_TIMEOUT": "60s", "TREX_DEADLINE": "60"}
-START, USE, START_TLS, USE_TLS, ACCESS, CHECK, COPY, ENDPOINT, LAST, SEED, PASSWORDS = blocks(
+START, USE, START_TLS, USE_TLS, SEED, ACCESS, CHECK, COPY, ENDPOINT, LAST, PASSWORDS = blocks(
     "sh", MANUAL
 )
 OLD, NEW, PEER = "https://127.0.0.1:2479", "https://127.0.0.1:2399", "http://127.0.0.1:2480"
@@ -43,6 +43,9 @@ class Terminal:
         shown = ("2379", "2389", "2399", "2479", "2480")
         self._ports = dict(zip(shown, map(str, block.ports), strict=False))
         self._environment = {**cluster.environment, **PATIENT, "PATH": PATH, "no_proxy": "*"}
+
+    def switch_to(self, config: str) -> None:
+        self._environment["TREX_CONFIG"] = config
 
     def _moved(self, text: str) -> str:
         return re.sub(r"(?<=:)2[34]\d\d\b", lambda shown: self._ports[shown[0]], text)
@@ -128,6 +131,9 @@ def test_the_move_from_etcd(terminal):
         return terminal.tried(f"{ACCESS}\nexport ETCDCTL_PASSWORD=pw\n{block}")
 
     start_etcd_with_users(terminal)
+    terminal.switch_to(terminal.typed(f'{SEED}\necho "$TREX_CONFIG"').splitlines()[-1])
+    for voter in (1, 2, 3):
+        terminal.started(f"higher-{voter}", f"trex-voter run --id {voter}")
     code, said = imported(CHECK)
     assert code == 1 and "Left out for app: read on 'other'" in said, said
     assert not (terminal.folder / "users.json").exists()
@@ -146,14 +152,3 @@ def test_the_move_from_etcd(terminal):
     for holder, more, why in (("", login, "permission denied"), ("app", "", "user name is empty")):
         code, said = terminal.tried(etcdctl(NEW, holder, f"{more} {everything}"))
         assert code != 0 and why in said, said
-
-
-def test_a_cluster_from_a_seed_begins_higher(terminal):
-    terminal.typed(SEED)
-    for voter in (1, 2, 3):
-        command = f"env TREX_CONFIG=higher/cluster.toml trex-voter run --id {voter}"
-        terminal.started(f"higher-{voter}", command)
-    higher = terminal.folder / "higher" / "cluster.toml"
-    with connect_blocking(higher, deadline_s=SOON_S) as client:
-        client.put("first", "write")
-        assert client.get("first").slot > 2**32

@@ -34,6 +34,8 @@ from trex_paxos.dashboard.local import Child
 from trex_paxos.etcd.cli import move
 from trex_paxos.etcd.importer import difference, reading, source, target, writing
 
+ALLOW_LOWER = "TREX_CONFIG_IMPORT_ALLOW_LOWER_REVISIONS"
+
 pytestmark = [
     pytest.mark.skipif(not shutil.which("etcd"), reason="etcd is not installed"),
 ]
@@ -67,6 +69,7 @@ def new(monkeypatch):
     ):
         monkeypatch.setenv("TREX_CONFIG", str(here.cluster.config_path))
         monkeypatch.setenv("TREX_CREDENTIALS", str(here.cluster.credentials()))
+        monkeypatch.setenv(ALLOW_LOWER, "1")
         with closing(Gateway(f"http://{portal.call(here.serve)}")) as gateway:
             gateway.here = here
             try:
@@ -744,12 +747,27 @@ def test_two_runs_at_once_lose_nothing(old, new, monkeypatch):
 # --- revisions ------------------------------------------------------------------------------------
 
 
-@pytest.mark.usefixtures("new")
-def test_the_advised_cluster_has_no_lower_revisions(old, monkeypatch, tmp_path):
+def test_only_the_first_import_needs_the_permission_for_lower_revisions(old, new, monkeypatch):
+    monkeypatch.delenv(ALLOW_LOWER)
     for _ in range(30):
         old.put(b"a")
-    ran = imported(old, "--dry-run")
-    assert "revisions go down" in ran.err
+    before = new.revision()
+    for options, code in ((["--dry-run"], move.USAGE), ([], move.REFUSED)):
+        ran = imported(old, *options)
+        assert ran.code == code and "--allow-lower-revisions" in ran.err, ran.err
+    assert new.revision() == before and not new.held()
+    assert moved(old, new, "--allow-lower-revisions") == {"created": 1}
+    old.put(b"b")
+    assert moved(old, new) == {"created": 1}
+
+
+@pytest.mark.usefixtures("new")
+def test_the_advised_cluster_has_no_lower_revisions(old, monkeypatch, tmp_path):
+    monkeypatch.delenv(ALLOW_LOWER)
+    for _ in range(30):
+        old.put(b"a")
+    ran = imported(old)
+    assert "revisions would go down" in ran.out
     monkeypatch.chdir(tmp_path)
     for advice in re.findall("`trex (.*?)`", ran.err):
         assert (step := Ran(*shlex.split(advice))).code == 0, step.err

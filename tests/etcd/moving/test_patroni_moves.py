@@ -41,7 +41,7 @@ def test_it_moves_and_keeps_its_primary(recipe, tmp_path):
         before = recipe.sql("db1", reign)
         assert before
 
-        command = f"trex config import --from-etcd {old}"
+        command = f"trex config import --from-etcd {old} --allow-lower-revisions"
         recipe.trex(f"{command} || test $? = 1")
         recipe.patronictl("patronictl -c db1.yml pause --wait")
         for patroni in (db1, db2):

@@ -175,8 +175,8 @@ class EtcdMove:
         steps, found = await call_in_pool(compare)  # the leases are renewed meanwhile
         if not self._permits.overwrite:
             found += held_leases(await target.may_be_held(steps.revoked, self._call.deadline_s))
-        if is_first:
-            _warn_of_revisions(copy, target, stays_empty=self._dry_run and not target.keys)
+        if is_first and not self._permits.lower_revisions:
+            found += _lower_revisions(copy, target)
         if found:
             self._refuse(found, target)
         return steps
@@ -238,14 +238,22 @@ async def _check_cluster(client: Client) -> None:
         )
 
 
-def _warn_of_revisions(copy: EtcdCopy, target: EtcdTarget, *, stays_empty: bool) -> None:
-    empty = "this cluster, which is still empty" if stays_empty else "another, empty cluster"
+def _lower_revisions(copy: EtcdCopy, target: EtcdTarget) -> list[MoveObstacle]:
+    """An obstacle if the first import would give keys lower revisions than etcd has reached. A
+    later import only warns, because the keys are in the cluster already."""
     held = (target.keys[each.key].created for each in copy.keys if each.key in target.keys)
-    if (lowest := min(held, default=target.slot)) < copy.revision:
-        say(
-            f"Warning: revisions go down, from {copy.revision} in etcd to as low as {lowest} here. "
-            "That breaks Kubernetes, fencing tokens, and clients that keep a revision. For those, "
-            f"import into a cluster that begins higher. Make it from a backup of {empty}: "
-            "`trex snapshot save empty.backup`, then `trex init new --voters 3 --seed empty.backup "
-            f"--after-slot {copy.revision} --format`"
-        )
+    if (lowest := min(held, default=target.slot)) >= copy.revision:
+        return []
+    why = f"go down, from {copy.revision} in etcd to as low as {lowest} here"
+    empty = "another, empty cluster" if target.keys else "this cluster, which is still empty"
+    advice = (
+        "Lower revisions break Kubernetes, fencing tokens, and clients that keep a revision. "
+        f"Import into a cluster that begins higher. Make it from a backup of {empty}: "
+        "`trex snapshot save empty.backup`, then `trex init new --voters 3 --seed empty.backup "
+        f"--after-slot {copy.revision} --format`. If no program keeps a revision, add "
+        "--allow-lower-revisions instead"
+    )
+    if target.revision:
+        say(f"Warning: revisions {why}. {advice}")
+        return []
+    return [MoveObstacle("revisions", f"would {why}", advice)]

@@ -31,11 +31,12 @@ _OTHERS: Final = "--keep-others leaves the keys that only the cluster has, and -
 
 
 class Permits(NamedTuple):
-    """What the user allows for keys that the import has not written."""
+    """What the user allows: for keys that the import has not written, and for revisions."""
 
     overwrite: bool = False
     prune: bool = False
     keep_others: bool = False
+    lower_revisions: bool = False
 
 
 class EtcdDifference(NamedTuple):
