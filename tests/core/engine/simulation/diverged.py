@@ -117,7 +117,8 @@ class DivergedWorld(World):
         return 2 * count > flaws.total() and flaw != host.machine.flaw
 
     def check_outvoted(self, host: Host) -> None:
-        assert host in self._may_reject, f"voter {host.voter} rejects a request without a reason"
+        has_reason = host in self._may_reject or self._is_outvoted(host)
+        assert has_reason, f"voter {host.voter} rejects a request without a reason"
 
     def _check_answers(self) -> None:
         hosts = [host for host in self._voters() for _ in range(2)]

@@ -257,7 +257,7 @@ MUTANTS = (
         "engine-data-salvage-takes-a-new-disk",
         "a storage that has never voted is not the newest",
         RECOVERY,
-        " if seed.snapshot.formed or seed.tail.accepted]",
+        " if disk.seed.snapshot.formed or disk.seed.tail.accepted]",
         "]",
         "core/engine/test_saved.py::test_a_new_disk_beside_a_survivor_adds_nothing",
     ),

@@ -151,6 +151,10 @@ class CarelessWorld(World):
         elif host.voter != self.culprit:
             assert not has_halted(status), f"healthy {host.voter} stops: {status.why_no_leader}"
 
+    def check_outvoted(self, host: Host) -> None:
+        if not isinstance(self.judge, Bystander):  # else the machines may differ
+            super().check_outvoted(host)
+
     def compare_machines(self) -> None:
         if not self.is_made and not isinstance(self.judge, Bystander):  # else they may differ
             super().compare_machines()
