@@ -1,8 +1,10 @@
 """Listeners and read replicas that compare themselves with the voters."""
 
 import logging
+from functools import partial
 
 import anyio
+import pytest
 
 from tests.service.listener.stage import SOON_S, Accounts, call, pretended, real_voters
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
@@ -10,7 +12,7 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.monitoring.vitals import checks
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS
-from trex_paxos.listeners import differences, open_replica
+from trex_paxos.listeners import NotReadyError, differences, open_replica, open_replica_blocking
 from trex_paxos.runtime.logs import event_of
 from trex_paxos.service import command, query
 
@@ -44,6 +46,7 @@ async def test_other_results_are_logged_reported_and_end_readiness_until_a_snaps
         voters.read_replica(Generous, name="wrong") as wrong,
         voters.listener() as plain,
     ):
+        balance = wrong.local.balance
         voters.call("deposit", "ann", 1, times=CHAIN_CHECK_SLOTS)
         await voters.until(lambda: wrong.status.differs_since, SOON_S)
         wrong._reports.soon()
@@ -58,7 +61,10 @@ async def test_other_results_are_logged_reported_and_end_readiness_until_a_snaps
         assert "since slot 1,024" in dict(checks(vitals, vitals.at_s))["state"]
         assert list(map(event_of, caplog.records)).count("listener.replica.differs") == 1
         await wrong.wait_applied(voters.tip)
-        assert wrong.local.balance("ann") == 2 * CHAIN_CHECK_SLOTS, "it stops nobody"
+        with pytest.raises(NotReadyError, match=r"has diverged.*use `unchecked`"):
+            balance("ann")
+        assert wrong.unchecked.balance("ann") == 2 * CHAIN_CHECK_SLOTS
+        assert right.local.balance("ann") == CHAIN_CHECK_SLOTS
 
         slot = voters.fix(encode_command(ConfigPut("k", "w")))
         voters.cut_log()  # the other two may still hold the slots before, but not this one
@@ -130,3 +136,20 @@ async def test_a_replica_that_differs_from_real_voters_notices_and_an_equal_one_
                         tasks.start_soon(deposit)
         await right.barrier(SOON_S)
         assert right.ready
+
+
+async def test_a_blocking_replica_that_differs_rejects_queries_but_gives_out_its_data():
+    async with real_voters(Accounts) as cluster:
+        driver = await cluster.driver(deadline_s=SOON_S)
+        opening = partial(open_replica_blocking, Generous, cluster.config_path, deadline_s=SOON_S)
+        replica = await anyio.to_thread.run_sync(opening)
+        try:
+            await anyio.to_thread.run_sync(replica.wait_ready)
+            await driver.submit(call(Accounts, "deposit", "ann", 1))
+            with anyio.fail_after(SOON_S), pytest.raises(NotReadyError, match="has diverged"):  # noqa: PT012
+                while True:
+                    await anyio.to_thread.run_sync(replica.barrier)
+                    replica.local.balance("ann")
+            assert replica.unchecked.balance("ann") == 2
+        finally:
+            await anyio.to_thread.run_sync(replica.close)

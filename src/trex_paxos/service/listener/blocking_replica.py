@@ -108,22 +108,28 @@ class BlockingReplica(BlockingListener, Generic[T]):
         self._start(_WHAT, opened, cluster, credentials, name)
         self._ready_s = deadline_s
         on_loop = service.may_belong_to_a_thread
-        queries = LocalQueries(service)
 
-        def target_of(query: Method) -> Target:
-            def forked(*args: object, **kwargs: object) -> object:
-                queries.aim(target_of)
-                return target_of(query)(*args, **kwargs)
+        def queries_of(attribute: str) -> T:
+            queries = LocalQueries(service)
 
-            inner = cast("ReadReplica[T]", self._readable).local
-            guarded = self._on_loop if on_loop else turns_in[os.getpid()].guarded
-            return guarded(getattr(inner, query.name), forked)
+            def target_of(query: Method) -> Target:
+                def forked(*args: object, **kwargs: object) -> object:
+                    queries.aim(target_of)
+                    return target_of(query)(*args, **kwargs)
 
-        queries.aim(target_of)
-        queries.keep(self)
-        self.local: Final[T] = queries.local
+                inner = getattr(self._readable, attribute)
+                guarded = self._on_loop if on_loop else turns_in[os.getpid()].guarded
+                return guarded(getattr(inner, query.name), forked)
+
+            queries.aim(target_of)
+            queries.keep(self)
+            return cast("T", queries.local)
+
+        self.local: Final[T] = queries_of("local")
         """As :attr:`ReadReplica.local`. A query never sees half a command. Two queries may see
         different slots."""
+        self.unchecked: Final[T] = queries_of("unchecked")
+        """As :attr:`ReadReplica.unchecked`."""
 
     @property
     def _replica(self) -> ReadReplica[T]:

@@ -21,7 +21,7 @@ from trex_paxos.listeners.listener import (
     replica_for,
 )
 from trex_paxos.listeners.options import DEFAULT_OPTIONS, ListenerOptions
-from trex_paxos.listeners.reads import NotReadyError
+from trex_paxos.listeners.reads import DivergedError, NotReadyError
 from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource
@@ -65,11 +65,16 @@ class ReadReplica(Listener, Generic[T]):
         """The queries of the service, as plain methods on the state after slot :attr:`applied`.
 
         Besides the method's own exceptions, a query raises :class:`NotReadyError` until the replica
-        has caught up, :class:`ListenerStoppedError` once the replica is closed or has failed, and
-        ``LevelNotReached`` if the service has not been raised to the query's level. With a sharded
-        class, a query raises :class:`BucketNotServedError` for a bucket that the group does not
-        serve; a query without a key needs all 256 buckets.
+        has caught up and while it has diverged from the voters, :class:`ListenerStoppedError` once
+        the replica is closed or has failed, and ``LevelNotReached`` if the service has not been
+        raised to the query's level. With a sharded class, a query raises
+        :class:`BucketNotServedError` for a bucket that the group does not serve; a query without a
+        key needs all 256 buckets.
         """
+        self._unchecked_queries: Final = LocalQueries(self._machine.service)
+        self.unchecked: Final[T] = self._unchecked_queries.local
+        """As :attr:`local`, but it also answers after the replica has diverged from the voters. Use
+        it to inspect or save the data of such a replica."""
         self._aimed: tuple[object, ...] = ()
         self._aimed_slot = 0
         """The slot at which the whole state was last replaced, or first became readable."""
@@ -90,11 +95,35 @@ class ReadReplica(Listener, Generic[T]):
         machine = self._machine
         closed, ready = self._waiting.window.closed, self._replica.ready.is_set()
         # The targets keep the instance alive, so no other object can get the same id meanwhile.
-        aimed = (closed, ready, id(machine.instance), machine.service_level)
+        aimed = (
+            closed,
+            ready,
+            id(machine.instance),
+            machine.service_level,
+            self._replica.needs_check,
+        )
         if aimed != self._aimed:
             self._aimed = aimed
             self._aimed_slot = self._aimed_slot if closed else self.applied
-            self._queries.aim(partial(self._target, machine.instance))
+            self._queries.aim(partial(self._checked_target, machine.instance))
+            self._unchecked_queries.aim(partial(self._target, machine.instance))
+
+    def _checked_target(self, instance: object, query: Method) -> Target:
+        target = self._target(instance, query)
+        # Only a replica that has diverged at some time pays for the check.
+        if not self._replica.needs_check or self._waiting.window.closed:
+            return target
+
+        def checked(*args: object, **kwargs: object) -> object:
+            if why := self._replica.differences.why:
+                raise DivergedError(
+                    f"read replica {self.name} {why}. Call the service through connect_service. To "
+                    "save this replica's data, use `unchecked` in place of `local`. See "
+                    "docs/add-ons/operating-services.md#replicas-of-a-service-differ"
+                )
+            return target(*args, **kwargs)
+
+        return checked
 
     def _target(self, instance: object, query: Method) -> Target:
         if self._waiting.window.closed:

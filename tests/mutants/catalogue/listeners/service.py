@@ -65,8 +65,8 @@ MUTANTS = (
         "read-replica-keeps-the-old-instance",
         "queries follow a restore",
         READ,
-        "(closed, ready, id(machine.instance), machine.service_level)",
-        "(closed, ready, machine.service_level)",
+        "            id(machine.instance),\n",
+        "",
         IN_A_LOOP + "test_a_kept_method_follows_a_jump_to_a_snapshot",
     ),
     one(
