@@ -33,6 +33,8 @@ last known slot. So the cluster never reuses a slot number that a client may hav
 AFTER_SLOT_MAX: Final = 1 << 52
 """The highest slot that an operator may name. Later slots still fit into a JSON number, and into
 the name of a snapshot file."""
+_CLOCK_START_S: Final = 1_767_225_600
+"""The start of 2026, in seconds since 1970."""
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _value: Final = msgspec.msgpack.Decoder(Value)
@@ -121,6 +123,14 @@ class Merged(msgspec.Struct, frozen=True):
 def first_slot_after(last_slot: int) -> int:
     """The slot at which a cluster starts that is restored from data up to ``last_slot``."""
     return ((last_slot + LIFE_SLOTS // 2) // LIFE_SLOTS + 1) * LIFE_SLOTS
+
+
+def slot_of_clock(now_s: float) -> int:
+    """A slot that rises by LIFE_SLOTS each hour. A cluster that is restored above it repeats no
+    slot of a restore in an earlier hour, even from the same backup. Returns 0 for a clock that is
+    so far ahead that it would use up the slots."""
+    slot = max(0, int(now_s - _CLOCK_START_S) // 3600) * LIFE_SLOTS
+    return slot if first_slot_after(slot) <= AFTER_SLOT_MAX else 0
 
 
 class SeedError(ValueError, BaseTrexError):

@@ -175,6 +175,7 @@ def open_voter_blocking(
     web: HttpOptions | None = None,
     service: type | None = None,
     accept_new_results: bool = False,
+    accept_edited_commands: bool = False,
 ) -> BlockingVoter:
     """Run one of a cluster's voters inside your program, in a background thread.
 
@@ -208,5 +209,6 @@ def open_voter_blocking(
             journal_directory=journal_directory,
             web=web,
             accept_new_results=accept_new_results,
+            accept_edited_commands=accept_edited_commands,
         )
     )

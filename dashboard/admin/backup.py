@@ -186,8 +186,8 @@ def slots_in_words(merged: Merged) -> str:
         "Its slots, and therefore its versions and fencing tokens, continue above "
         f"{merged.first_slot}. If an earlier restore got that far, they would be issued twice. In "
         "that case, do not start this cluster: create it again with --after-slot N, where N is "
-        "the highest slot that you know of. To restore the same data once more, add --after-slot "
-        f"{merged.first_slot}."
+        "the highest slot that you know of. To restore the same data again within an hour, add "
+        f"--after-slot {merged.first_slot}."
     )
 
 

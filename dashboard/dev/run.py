@@ -137,12 +137,19 @@ class DevCluster(LocalCluster):
             self.etcd = f"127.0.0.1:{port}"
             yield
 
-    def bring_up(self, service: DevService | None, *, accept_new_results: bool = False) -> None:
-        """Start all processes, and wait until they work. With ``accept_new_results`` the voters
-        start even if logged commands of ``service`` now give other results. Raises
-        :class:`DevFailedError` if a process ends or does not get ready in time."""
+    def bring_up(
+        self,
+        service: DevService | None,
+        *,
+        accept_new_results: bool = False,
+        accept_edited_commands: bool = False,
+    ) -> None:
+        """Start all processes, and wait until they work. The ``accept`` options are those of
+        ``open_voter``. Raises :class:`DevFailedError` if a process ends or does not get ready in
+        time."""
         options = ["--service", service.path] if service else []
         options += ["--accept-new-results"] if accept_new_results else []
+        options += ["--accept-edited-commands"] if accept_edited_commands else []
         module = service.voter_module if service else "trex_paxos.voters"
         for voter in self.voter_ids:
             self.start(f"voter-{voter}", module, "run", "--id", str(voter), *options)
@@ -217,13 +224,14 @@ def run_dev(
     *,
     check_state: bool = True,
     accept_new_results: bool = False,
+    accept_edited_commands: bool = False,
 ) -> None:
     """Run a local cluster until Ctrl-C, SIGTERM or SIGHUP, in ``directory`` or else in a temporary
     folder.
 
     ``service`` is ``MODULE:CLASS``. With ``check_state`` the voters check the service's state after
-    each command. With ``accept_new_results`` they start even if logged commands now give other
-    results. If ``etcd_port`` is taken, another port is used.
+    each command. The ``accept`` options are those of ``open_voter``. If ``etcd_port`` is taken,
+    another port is used.
 
     Raises :class:`DevFailedError` if the cluster does not start, or if the listener or a majority
     of the voters ends. Also raises :class:`ConfigError`, ``AddOnMissingError`` and ``OSError``.
@@ -243,7 +251,11 @@ def run_dev(
         stack.enter_context(cluster.serving_etcd(etcd_port))
         stack.callback(cluster.stop)
         stack.enter_context(_showing_warnings(added))
-        cluster.bring_up(added, accept_new_results=accept_new_results)
+        cluster.bring_up(
+            added,
+            accept_new_results=accept_new_results,
+            accept_edited_commands=accept_edited_commands,
+        )
         print(_greeting(cluster, added, is_kept=directory is not None), flush=True)
         voters_run += map(cluster.voter, cluster.voter_ids)
         cluster.watch(until=lambda: bool(signals))

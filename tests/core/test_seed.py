@@ -8,6 +8,7 @@ from __future__ import annotations
 import hashlib
 import itertools
 import random
+from datetime import UTC, datetime
 
 import msgspec
 import pytest
@@ -30,6 +31,7 @@ from trex_paxos.core.seed import (
     machine_of,
     merge,
     name_to_record,
+    slot_of_clock,
 )
 from trex_paxos.core.seed_format import EtcdSeed
 from trex_paxos.core.sessions import NO_SESSIONS
@@ -345,3 +347,9 @@ def test_a_majority_is_not_needed_of_an_era_that_ended_among_the_fixed_values():
     )
     base = msgspec.structs.replace(holding(b""), eras=Eras(now, coming))
     assert merge([Seed("", base, SeedTail(CLUSTER, "", 2, 12, fixed=(b"8", b"9")))]).is_whole
+
+
+def test_the_slot_of_the_clock_rises_each_hour_unless_the_clock_is_absurd():
+    start_s = datetime(2026, 1, 1, tzinfo=UTC).timestamp()
+    slots = [slot_of_clock(start_s + 3600 * hours) for hours in (-1, 0.9, 1, 2**20 - 1, 2**20)]
+    assert slots == [0, 0, LIFE_SLOTS, 2**52 - LIFE_SLOTS, 0]

@@ -1,6 +1,7 @@
 """Copy hooks cannot change the live state, and what they lose is named."""
 
 import logging
+import re
 import threading
 import time
 import zlib
@@ -14,6 +15,7 @@ import pytest
 
 from tests.service.local import Local
 from tests.service.objects.holding import holder, holding
+from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.service import command
@@ -121,10 +123,17 @@ class Tidy:
         return vars(self)
 
 
-def warned(value, **settings):
+def lost(value, **settings):
+    """The attributes that the error of a failing snapshot names."""
     live = holding([Sketch(), value], holder(**settings))
-    live.snapshot(), live.snapshot()
-    return [text.split()[6].rstrip(",") for text in live.machine.notices.texts]
+    try:
+        live.snapshot()
+    except StateUnwritable as error:
+        return re.match(r"A restart would lose or change (.+?)\. Correct", str(error))[1].split(
+            ", "
+        )
+    assert not live.machine.notices.texts
+    return []
 
 
 @pytest.mark.parametrize(
@@ -139,29 +148,29 @@ def warned(value, **settings):
         (lambda: Sketch(count=5, double=10, log=logging.getLogger("other")), []),
     ],
 )
-def test_what_a_hook_loses_is_named_once_but_no_lock_logger_or_cache(make, titles):
-    assert warned(make()) == titles
+def test_what_a_hook_loses_fails_the_snapshot_but_no_lock_logger_or_cache(make, titles):
+    assert lost(make()) == titles
 
 
 def test_a_hook_that_changes_its_own_object_does_not_change_the_live_one():
-    holding(value := Careless()).snapshot()
+    assert lost(value := Careless())
     assert value.note == "a"
 
 
-def test_the_advised_declaration_ends_the_warning_also_for_subclasses():
+def test_the_advised_declaration_ends_the_failure_also_for_subclasses():
     live = holding(Sketch(in_slot=1), holder())
-    live.snapshot()
-    assert '`not_state = ("Sketch.in_slot",)`' in live.machine.notices.texts[0]
+    with pytest.raises(StateUnwritable, match=re.escape('`not_state = ("Sketch.in_slot",)`')):
+        live.snapshot()
     both = [Sketch(in_slot=1), Finer(in_slot=1, added=1)]
-    assert warned(both, not_state=("Sketch.in_slot",)) == ["Finer.added"]
+    assert lost(both, not_state=("Sketch.in_slot",)) == ["Finer.added"]
 
 
-def test_the_check_after_a_command_gives_the_warning_before_any_snapshot():
+def test_the_check_after_a_command_reports_the_loss_before_any_snapshot():
     live, faults = Local(cls := holder()), []
     live.machine = StateCheck(cls, faults.append).machine()
     live.machine.instance.held = Sketch(in_slot=1)
     live("touch")
-    assert "Sketch.in_slot" in live.machine.notices.texts[0] and not faults
+    assert "Sketch.in_slot" in faults[0]
 
 
 class Money(Decimal):
@@ -183,7 +192,7 @@ def test_a_stale_cache_within_a_subclass_of_a_standard_type_is_named(added, titl
     money.basket = Basket()
     assert money.basket.size == 0
     money.basket.items += added
-    assert warned(money) == titles
+    assert lost(money) == titles
 
 
 class Upload(PurePosixPath):

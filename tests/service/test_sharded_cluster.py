@@ -60,7 +60,8 @@ def test_salvage_applies_the_steps_beyond_a_snapshot(tmp_path, monkeypatch, has_
     assert "Add --service MODULE:CLASS" in refusal(tmp_path, "--seed", seed)
     ran = Ran("init", str(tmp_path / "new"), "--voters", "1", "--seed", seed, *option)
     assert ran.code == 0, ran.err
-    assert b"second" in state and state_in(tmp_path / "new" / "life.seed") == in_a_new_life(state)
+    life = tmp_path / "new" / "life.seed"
+    assert b"second" in state and state_in(life) == in_a_new_life(state, life)
 
 
 async def test_a_listener_without_the_class_follows_and_names_each_step(tmp_path):

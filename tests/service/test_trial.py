@@ -348,13 +348,28 @@ class Forgetful:
         (self.kept,) = data
 
 
-def test_what_a_class_s_own_snapshot_loses_is_named_unless_it_is_no_state():
-    for not_state, warnings in (((), 1), (("forgotten",), 0)):
-        live = Local(type("Own", (Forgetful,), {"not_state": not_state}), level=7)
-        live("add")
+def test_what_a_class_s_own_snapshot_loses_fails_each_snapshot_unless_it_is_not_state():
+    live = Local(type("Own", (Forgetful,), {}), level=7)
+    live("add")
+    for _ in range(2):
+        with pytest.raises(
+            StateUnwritable, match=r"Own.forgotten would .*--accept-edited-commands"
+        ):
+            live.snapshot()
+    live = Local(type("Own", (Forgetful,), {"not_state": ("forgotten",)}), level=7)
+    live("add")
+    assert live.snapshot() and not live.machine.notices.texts
+
+
+def test_a_class_that_loses_something_from_the_beginning_still_starts():
+    class Resetting(Forgetful):
+        def restore(self, data):
+            self.kept, self.forgotten = data[0], None
+
+    live = Local(Resetting, level=7)
+    live("add")
+    with pytest.raises(StateUnwritable, match="do not bring back everything"):
         live.snapshot()
-        found = [it for it in live.machine.notices.texts if "Own.forgotten would come back" in it]
-        assert len(found) == len(live.machine.notices.texts) == warnings
 
 
 def test_a_class_whose_instances_are_one_is_refused():
@@ -421,16 +436,15 @@ def test_a_changed_variable_of_a_class_stops_snapshots_of_objects_and_both_ways_
 @pytest.mark.parametrize(
     ("form", "call", "words"),
     [
-        ("typed", ("add", "ann"), "Office.users has changed, but it is a variable of a class"),
-        ("objects", ("order",), "ORDERS has changed, but it is a variable of a module"),
+        ("typed", ("add", "ann"), "Office.users has changed"),
+        ("objects", ("order",), "ORDERS has changed"),
     ],
 )
-def test_any_other_changed_variable_gives_a_warning(started, form, call, words):
+def test_any_other_changed_variable_of_the_service_stops_snapshots_too(started, form, call, words):
     live = started(office(form))
     live(*call)
-    live.snapshot()
-    (warning,) = live.machine.notices.texts
-    assert words in warning
+    with pytest.raises(StateUnwritable, match=f"{words}.*--accept-edited-commands"):
+        live.snapshot()
 
 
 class Registry:

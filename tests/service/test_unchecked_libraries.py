@@ -10,6 +10,7 @@ from sortedcontainers import SortedDict, SortedList
 
 from tests.service.objects.holding import holder, holding
 from tests.service.test_copy_hooks import Money, Sketch
+from trex_paxos.core.machine import StateUnwritable
 
 pytestmark = pytest.mark.compatibility
 
@@ -48,8 +49,9 @@ def test_native_values_of_python_and_pydantic_get_no_warning():
 
 @pytest.mark.parametrize("cls", [SortedList, SortedDict, Ranking])
 def test_a_rebuilt_index_is_not_called_a_loss_and_hides_none(cls):
-    _, (loss, unchecked) = replica_with([grown(cls), Sketch(in_slot=1)])
-    assert loss.startswith("A restart would lose or change Sketch.in_slot")
+    with pytest.raises(StateUnwritable, match=r"would lose or change Sketch.in_slot\. "):
+        replica_with([grown(cls), Sketch(in_slot=1)])
+    _, (unchecked,) = replica_with(grown(cls))
     assert unchecked.startswith("TRex cannot check") and f"{cls.__name__}._list" in unchecked
 
 

@@ -59,6 +59,8 @@ from trex_paxos.voters.storage.machine_file import write_machine
 from trex_paxos.voters.storage.results import ResultFiles
 from trex_paxos.voters.storage.snapshots import Snapshots
 
+Judge: TypeAlias = Callable[[ReplayCheck], None]
+"""Takes the comparison of a replay with the first run, and raises if it is not acceptable."""
 AfterCommand: TypeAlias = Callable[[int, Value, bytes], None]
 """A callback that gets the slot, the value and the result of each command that a replay has run."""
 
@@ -108,13 +110,17 @@ class UnopenedMachine:
 
 
 def first_life(
-    merged: Merged, machine: Machine | None = None, warn: Callable[[str], None] = lambda _: None
+    merged: Merged,
+    machine: Machine | None = None,
+    warn: Callable[[str], None] = lambda _: None,
+    judge: Judge = lambda _: None,
 ) -> Replica:
     """Rebuild the old cluster's state: a replica with the snapshot and the values of ``merged``
     (the merged backups or salvaged files) applied. A service or a user's ``Machine`` must be given
     only if there are commands to apply. ``warn`` gets each reason why the state may differ from the
-    old cluster's. Raises :class:`MachineNeeded` if the machine is missing or is not the data's,
-    ``TooOld`` if the data needs a newer version, and whatever the state machine raises.
+    old cluster's, and ``judge`` may reject the replay by raising. Raises :class:`MachineNeeded` if
+    the machine is missing or is not the data's, ``TooOld`` if the data needs a newer version, and
+    whatever the state machine raises.
     """
     snapshot, values = merged.newest.snapshot, merged.values
     name = merged.machine or machine_of(snapshot, values)
@@ -127,9 +133,11 @@ def first_life(
     else:
         machine = UnopenedMachine(name)
     if isinstance(machine, BaseServiceMachine):
-        replica: Replica = load_add_on("service.voter.restoring").first_life(merged, machine, warn)
+        replica: Replica = load_add_on("service.voter.restoring").first_life(
+            merged, machine, warn, judge
+        )
         return replica
-    replica = replayed_life(merged, machine, warn)
+    replica = replayed_life(merged, machine, warn, judge)
     if name_of(machine) == OWN_MACHINE:
         _require_snapshot(replica)
     return replica
@@ -139,6 +147,7 @@ def replayed_life(
     merged: Merged,
     machine: Machine,
     warn: Callable[[str], None],
+    judge: Judge,
     after_command: AfterCommand = lambda *_: None,
 ) -> Replica:
     """A replica of a new ``machine`` with all of ``merged`` (the merged backups or salvaged files)
@@ -148,6 +157,7 @@ def replayed_life(
     snapshot, tail = merged.newest.snapshot, merged.newest.tail
     recorded = ResultFiles(Path(), tail.incarnation, copy=tail.results)
     replica, check = replayed(snapshot, merged.values, machine, recorded, after_command)
+    judge(check)
     if doubt := check.doubt:
         warn(f"{doubt}. Unless you want that, restore again with the code that the voters ran.")
     return replica

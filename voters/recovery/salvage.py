@@ -76,6 +76,7 @@ def salvage(
     machine: Machine | None = None,
     *,
     accept_new_results: bool = False,
+    accept_edited_commands: bool = False,
 ) -> Salvaged:
     """Write all data of a stopped voter to ``out``, as a seed file from which a new cluster can
     start. Returns how far the saved data reaches, and any damage or doubt. ``machine`` is as in
@@ -83,7 +84,7 @@ def salvage(
     so such a voter's seed does not count towards a majority. Raises :class:`JournalError` if the
     voter is running or the journal is missing or damaged after the snapshot, ``OSError`` if a file
     cannot be read or written, ``MachineNeeded`` if ``machine`` is not the data's,
-    ``ResultsDifferError`` if replayed commands give other results (unless ``accept_new_results``),
+    what ``ReplayCheck.require_accepted`` raises,
     and whatever the state machine raises.
     """
     state = first_state(cluster.cluster_id_bytes)
@@ -134,8 +135,10 @@ def salvage(
     if machine is not None:
         check_machine(machine, name, judged)
         replica, check = replayed(base, tuple(fixed), machine, recorded)
+        check.require_accepted(
+            new_results=accept_new_results, edited_commands=accept_edited_commands
+        )
         if not accept_new_results:
-            check.require_same()
             doubt = check.doubt
         with suppress(StateUnwritable):
             pieces, fixed, results = list(replica.capture().encode()), [], {}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import sys
+import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -27,6 +28,7 @@ from trex_paxos.dashboard.cli.common import (
     say,
 )
 from trex_paxos.dashboard.cli.hangup import outlast_hangup_without_terminal
+from trex_paxos.runtime.replay_options import AcceptEditedCommands, AcceptNewResults
 
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
@@ -37,6 +39,7 @@ if TYPE_CHECKING:
     from trex_paxos.dashboard.health.evidence.evidence import Evidence
     from trex_paxos.voters.client import Client
     from trex_paxos.voters.driver.driver import Driver
+    from trex_paxos.voters.recovery.restore import Judge
 
 app = typer.Typer()
 
@@ -148,8 +151,8 @@ def init(
         int,
         typer.Option(
             "--after-slot", envvar="TREX_INIT_AFTER_SLOT", min=0,
-            help="With --seed: continue above this slot. If the data has been restored before, "
-            "pass the highest slot that you know of, so that no fencing token is issued twice.",
+            help="With --seed: continue above this slot. If the data has been restored within the "
+            "last hour, pass the highest slot that you know of, so that no fencing token repeats.",
         ),
     ] = 0,
     accept_loss: Annotated[
@@ -176,6 +179,8 @@ def init(
             "creates the machine when called without arguments.",
         ),
     ] = None,
+    accept_new_results: AcceptNewResults = False,
+    accept_edited_commands: AcceptEditedCommands = False,
     # For deploy/install/repair, which chooses the voters and takes the next steps itself.
     scripted: Annotated[bool, typer.Option("--scripted", hidden=True)] = False,
 ) -> None:  # fmt: skip
@@ -235,7 +240,16 @@ def init(
     if seed:
         given = machine_named(service, machine)
         life, runs, witnesses = _seed_encoder(
-            seed, after_slot, accept_loss, given, old, running, is_scripted=scripted
+            seed,
+            after_slot,
+            accept_loss,
+            given,
+            old,
+            running,
+            is_scripted=scripted,
+            judge=lambda check: check.require_accepted(
+                new_results=accept_new_results, edited_commands=accept_edited_commands
+            ),
         )
     if old is not None and scripted:
         made = successor.init_like(directory, old, [*witnesses, *running], None, life, as_file=True)
@@ -359,24 +373,27 @@ def _seed_encoder(
     running: list[Witness],
     *,
     is_scripted: bool,
+    judge: Judge,
 ) -> tuple[Callable[[ClusterConfig], Iterable[bytes]], str, list[Witness]]:
     """Read the backups or salvaged ``files``. Returns a function that encodes the new cluster's
     initial data, the name of the state machine, and the voters and revoked certificates of ``old``
     according to the files. Asks the user for confirmation if writes may be lost, unless
-    ``accept_loss`` is set. The new cluster starts above ``after_slot``, and above every slot that
-    the files of ``old`` or its ``running`` voters show. Exits if the data cannot be restored.
+    ``accept_loss`` is set. The new cluster starts above ``after_slot``, the clock's slot, and every
+    slot that the files of ``old`` or its ``running`` voters show.
+    Exits if the data cannot be restored.
     """
     from trex_paxos.core.machine import TooOld
     from trex_paxos.core.metadata.state import StateError
-    from trex_paxos.core.seed import AFTER_SLOT_MAX
+    from trex_paxos.core.seed import AFTER_SLOT_MAX, slot_of_clock
     from trex_paxos.dashboard.admin import backup
     from trex_paxos.dashboard.admin.successor import highest_slot, rules_in, witness_of
     from trex_paxos.dashboard.health.judge.certificates import how_to_confirm
+    from trex_paxos.voters.config import CommandsEditedError, ResultsDifferError
     from trex_paxos.voters.recovery.restore import encode_life, first_life, machine_name
 
     if after_slot > AFTER_SLOT_MAX:
         end(USAGE, f"--after-slot is too high. The limit is {AFTER_SLOT_MAX}")
-    merged = backup.read_seeds(files).after(after_slot)
+    merged = backup.read_seeds(files).after(after_slot).after(slot_of_clock(time.time()))
     if old is not None:
         merged = merged.after(highest_slot(old, running, lambda text: say(f"Warning: {text}")))
 
@@ -384,6 +401,19 @@ def _seed_encoder(
     def refusing() -> Iterator[None]:
         try:
             yield
+        except ResultsDifferError as error:
+            end(
+                REFUSED,
+                f"This code produces different results from the original run: {error.differences}. "
+                "Nothing was written. Use the code that the voters ran, or add "
+                "--accept-new-results",
+            )
+        except CommandsEditedError as error:
+            end(
+                REFUSED,
+                f"Logged calls would be replayed with edited code: {error.edited}. Nothing was "
+                "written. Use the code that the voters ran, or add --accept-edited-commands",
+            )
         except Exception as error:  # noqa: BLE001 - whatever a user's code raises
             why = str(error) if isinstance(error, TooOld | ValueError) else repr(error)
             if isinstance(error, TooOld | StateError) and machine is None and not merged.machine:
@@ -395,7 +425,7 @@ def _seed_encoder(
             yield from encode_life(replica, merged.first_slot, cluster)
 
     with refusing():
-        replica = first_life(merged, machine, lambda text: say(f"Warning: {text}"))
+        replica = first_life(merged, machine, lambda text: say(f"Warning: {text}"), judge)
         witnesses = [] if old is None else [witness_of(replica)]
         rules = rules_in(replica)
     if old is not None and merged.newest.tail.cluster_id not in (b"", old.config.cluster_id_bytes):

@@ -25,6 +25,7 @@ from trex_paxos.dashboard.cli.common import (
     reports_errors,
     show,
 )
+from trex_paxos.runtime.replay_options import AcceptEditedCommands, AcceptNewResults
 
 if TYPE_CHECKING:
     from trex_paxos.dashboard.importers.common import Imported, Told
@@ -322,15 +323,8 @@ def dev(
             "randomness.",
         ),
     ] = True,
-    accept_new_results: Annotated[
-        bool,
-        typer.Option(
-            "--accept-new-results",
-            envvar="TREX_ACCEPT_NEW_RESULTS",
-            help="Start from --dir even if replaying the logged commands now produces different "
-            "results.",
-        ),
-    ] = False,
+    accept_new_results: AcceptNewResults = False,
+    accept_edited_commands: AcceptEditedCommands = False,
 ) -> None:
     """Run a local cluster for development, until Ctrl-C.
 
@@ -350,6 +344,7 @@ def dev(
             etcd_port,
             check_state=check_state,
             accept_new_results=accept_new_results,
+            accept_edited_commands=accept_edited_commands,
         )
     except DevFailedError as error:
         end(REFUSED, str(error))

@@ -15,10 +15,11 @@ import functools
 import importlib.util
 import sys
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
+from types import FunctionType
 from typing import Final, NamedTuple, TypeAlias
 from zlib import crc32
 
@@ -75,6 +76,13 @@ def syntax_of(part: object) -> object:
     return type(part).__name__, sorted(fields)
 
 
+def part_of(function: FunctionType) -> str:
+    """The name under which :func:`code_of` records ``function``."""
+    module = function.__module__
+    title = Path(function.__code__.co_filename).stem if module == "__main__" else module
+    return f"{title}.{function.__qualname__}"
+
+
 def changed_parts(old: Code, new: Code) -> set[str]:
     """The names of the parts that were edited, added or removed."""
     return {name for name, _ in old.items() ^ new.items()}
@@ -94,20 +102,43 @@ class CodeHistory:
         self._mine = code_of(cls)
         self._runs: list[_Run] = [(0, self._mine)]
         """Each version of the code with the first slot that it ran, ascending."""
+        self._last: Code = {}
+        """The code of the voter's last start, if known."""
         with suppress(ValueError):
-            self._runs = msgspec.msgpack.decode(data, type=list[_Run]) or self._runs
-        self._replayed: set[int] = set()
-        """The indexes of the runs whose calls have been replayed."""
+            if runs := msgspec.msgpack.decode(data, type=list[_Run]):
+                self._runs, self._last = runs, runs[-1][1]
+        self._replayed: set[tuple[int, str]] = set()
+        """For the replayed calls: the index of the run that first ran them, and their method."""
 
-    def replayed(self, slot: int) -> None:
-        """Note that the call in ``slot`` has run again."""
-        self._replayed.add(self._index_of(slot))
+    def replayed(self, slot: int, method: str = "") -> None:
+        """Note that the call of ``method`` in ``slot`` has run again."""
+        self._replayed.add((self._index_of(slot), method))
 
     @property
     def changes(self) -> set[str]:
         """The parts of the code that have changed since the replayed calls first ran."""
-        olds = (self._runs[index][1] for index in self._replayed)
+        olds = (self._runs[index][1] for index in {index for index, _ in self._replayed})
         return {part for old in olds for part in changed_parts(old, self._mine)}
+
+    def new_edits(
+        self, parts_of: Callable[[str, Code], Iterable[str]], more: Iterable[tuple[Code, str]] = ()
+    ) -> set[str]:
+        """The parts that replayed calls use, and that differ both from the code that first ran
+        those calls and from that of the last start. Older edits were accepted at an earlier start.
+
+        ``parts_of`` returns the parts of the present code that a method uses. ``more`` has further
+        replayed methods, each with the code that first ran it.
+        """
+        mine, last = self._mine, self._last
+        if mine == last:
+            return set()
+        replayed = ((self._runs[index][1], method) for index, method in self._replayed)
+        return {
+            part
+            for first, method in (*replayed, *more)
+            for part in parts_of(method, mine)
+            if mine[part] not in (first.get(part, mine[part]), last.get(part))
+        }
 
     def forget(self) -> None:
         """Let all calls count as first run under this code."""

@@ -48,12 +48,13 @@ def check_restorable(service: Service, instance: object) -> None:
     """Raise :class:`ServiceError` if a snapshot of a new instance fails verification.
 
     One verification serves all replicas in a process. An aborted verification raises nothing: the
-    class may be right, and each later snapshot reports the problem.
+    class may be right, and each later snapshot reports the problem. Nor does a loss, because a
+    voter without snapshots still has all data in its journal.
     """
     if service in _restorable:
         return
     with suppress(TrialAborted):
-        if why := why_not_restorable(service, instance, may_fall_back=True):
+        if why := why_not_restorable(service, instance, may_fall_back=True, may_lose=True):
             raise ServiceError.of_all(service.cls.__name__, [f"after __init__, {why}"])
         _restorable.add(service)
 

@@ -12,7 +12,7 @@ from types import MethodType
 from typing import Any, Final
 from zlib import crc32
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from trex_paxos.core.levels import SERVICES_LEVEL
 from trex_paxos.core.machine import TooOld, message_of, service_machine
@@ -117,6 +117,8 @@ class ServiceMachine(BaseServiceMachine):
         self.instance: Any = new_instance(self.service, partial(self.watch.run, INIT))
         """The instance of the user's class. A restore replaces the instance."""
         self.origin: Final = origin_of(self.service)
+        self.rerun: KeptCalls | None = None
+        """The calls that a restore has run again, because its snapshot held calls."""
         self.writer: Final = state.StateWriter(self.service, self.notices)
         check_restorable(self.service, self.instance)
         self.service_level = 1
@@ -410,6 +412,7 @@ class ServiceMachine(BaseServiceMachine):
         """
         second = type(self)(self.service.cls)
         warning = kept.run(second, self.service.cls)
+        self.rerun = replace(kept, base=b"")
         for text in filter(None, (warning, *second.notices.texts)):
             self.notices.add(text, text)
         return second.instance

@@ -8,7 +8,7 @@ from tests.command import Ran
 from tests.voters.here import SOON_S
 from trex_paxos.core.metadata.calls import joined_state, split_state
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
-from trex_paxos.core.seed import LIFE_SLOTS, decode_seed
+from trex_paxos.core.seed import decode_seed
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.voters.config import voter_paths
 from trex_paxos.voters.recovery.salvage import salvage
@@ -20,12 +20,13 @@ def state_in(path):
     return decode_seed("", path.read_bytes()).snapshot.machine
 
 
-def in_a_new_life(state):
-    """The ``state`` of a machine after a restore: only the revisions of a service begin anew."""
+def in_a_new_life(state, seed):
+    """The ``state`` of a machine after the restore that wrote the file ``seed``: only the revisions
+    of a service begin anew."""
     head, metadata, own = split_state(state)
     if head is None:
         return state
-    anew = dict.fromkeys(("slot", "revision", "compacted"), LIFE_SLOTS)
+    anew = dict.fromkeys(("slot", "revision", "compacted"), decode_seed("", seed.read_bytes()).slot)
     chunks = state_chunks(replace(state_from(metadata), **anew, deleted=()))
     return b"".join(joined_state(head, chunks, [own]))
 

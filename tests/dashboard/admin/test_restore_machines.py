@@ -116,7 +116,8 @@ def test_a_backup_of_a_service_is_restored_without_the_class(tmp_path):
     assert (saved["machine"], saved["keys"]) == ("service:Diary", 1)
     with running(tmp_path / "new", 1, diary, "--seed", str(backup), start=False) as new:
         assert f"run --config {new.config} --id N --service MODULE:Diary\n" in new.printed
-        assert state_in(tmp_path / "new" / "life.seed") == in_a_new_life(state_in(backup))
+        life = tmp_path / "new" / "life.seed"
+        assert state_in(life) == in_a_new_life(state_in(backup), life)
         assert split_state(state_in(backup))[0].time_ms
         refuses_other_machines(new, MetadataMachine, Counter, lambda: ServiceMachine(Other))
         new.machine = diary
@@ -150,11 +151,13 @@ def test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped(
     assert "cannot be restored: the data belongs to" in refusal(tmp_path, "--seed", seed, *wrong)
     ran = Ran("init", str(tmp_path / "new"), "--voters", "1", "--seed", seed, *option)
     assert (ran.code, "no acknowledged write is lost" in ran.err) == (0, True), ran.err
-    assert state_in(tmp_path / "new" / "life.seed") == in_a_new_life(state)
+    life = tmp_path / "new" / "life.seed"
+    assert state_in(life) == in_a_new_life(state, life)
 
     seed = salvaged(old, machine=machine())  # then the restore needs no class
     assert Ran("init", str(tmp_path / "second"), "--voters", "1", "--seed", seed).code == 0
-    assert state_in(tmp_path / "second" / "life.seed") == in_a_new_life(state)
+    life = tmp_path / "second" / "life.seed"
+    assert state_in(life) == in_a_new_life(state, life)
 
 
 @pytest.mark.parametrize(("machine", "has_snapshot"), [(Counter, False), (Lookalike, True)])

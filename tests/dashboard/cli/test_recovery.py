@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+from datetime import UTC, datetime
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -122,6 +124,28 @@ def test_the_store_of_a_listener_is_a_backup_like_that_of_a_voter(tmp_path, monk
     assert out.read_bytes() == b"".join(encode_seed([voters], tail))
 
 
+@pytest.fixture
+def clock(monkeypatch):
+    """The time that `trex init` sees, as hours since the start of 2026."""
+    clock = SimpleNamespace(hours=0)
+    start_s = datetime(2026, 1, 1, tzinfo=UTC).timestamp()
+    fake = SimpleNamespace(time=lambda: start_s + 3600 * clock.hours)
+    monkeypatch.setattr("trex_paxos.dashboard.cli.commands.cluster.time", fake)
+    return clock
+
+
+@pytest.mark.parametrize(
+    ("hours", "lives"),
+    [(-9000, 1), (0.5, 1), (1, 2), (9000.9, 9001), (2**20 - 1, 2**20), (2**20, 1)],
+)
+def test_a_restore_starts_above_those_of_earlier_hours(write, tmp_path, clock, hours, lives):
+    clock.hours = hours
+    assert Ran("init", str(tmp_path / "new"), "--voters", "1", "--seed", write("b")).code == 0
+    (found,) = Ran("snapshot", "verify", str(tmp_path / "new" / "life.seed"), "--json").rows
+    assert found["slot"] == lives * LIFE_SLOTS
+
+
+@pytest.mark.usefixtures("clock")
 def test_a_backup_needs_no_confirmation_and_the_next_steps_are_printed(write, tmp_path):
     ran = Ran("init", str(tmp_path / "new"), "--voters", "3", "--seed", write("b"))
     assert ran.code == 0, ran.err
@@ -134,6 +158,7 @@ def test_a_backup_needs_no_confirmation_and_the_next_steps_are_printed(write, tm
     assert life.stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.usefixtures("clock")
 def test_a_second_restore_goes_on_above_the_first(write, tmp_path):
     first = Ran("init", str(tmp_path / "first"), "--voters", "1", "--seed", write("b"))
     assert f"add --after-slot {LIFE_SLOTS}." in first.err

@@ -76,10 +76,11 @@ class Site(VoterGroup):
 
     def __init__(self, folder):
         super().__init__(self._open, SOON_S)
-        self.folder, self.accepts = folder, False
+        self.folder, self.accepts, self.accepts_edits = folder, False, False
 
     def _open(self, voter):
         options = {"accept_new_results": self.accepts, "_archive": ArchiveTask}
+        options["accept_edited_commands"] = self.accepts_edits
         return open_voter(self.config, voter, **self.code, **options)
 
     def edit(self, *edits):
@@ -109,11 +110,12 @@ class Site(VoterGroup):
         await self.start(1)
         await self.leader()
 
-    async def salvage(self, *options):
+    async def salvage(self, *options, code=0):
         line = "salvage", "--config", str(self.config), "--id", "1", "--out", "seed", *options
         ran = Ran(*line, app=voter_app)
-        assert ran.code == 0, ran.err
-        await self.trex("snapshot verify seed")
+        assert ran.code == code, ran.err
+        if not code:
+            await self.trex("snapshot verify seed")
         return ran.err
 
     async def call(self, method, *arguments):
@@ -200,7 +202,11 @@ async def test_a_restored_cluster_is_restored_again_and_repaired(tmp_path):
             await site.up()
         await site.crash()
         site.edit(LOSING)
+        with pytest.raises(StartError, match=r"edited code: stall\.Stall\.pay"):
+            await site.up()
+        site.accepts_edits = True
         await site.up()
+        site.accepts_edits = False
         assert "was restored from have been replayed under changed code" in site.warnings
         await site.crash()
         site.edit(REPAIR)
@@ -224,7 +230,8 @@ async def test_a_failed_stop_says_how_to_repair_the_state(tmp_path, is_own):
         await site.trex(f"snapshot {site.options}", 1)
         assert "repair it with a command" in await site.trex(f"status {site.options}")
         await site.crash()
-        mended = [OWN_SNAPSHOT, ("int(self.feed or 0)", "0")] if is_own else [REPAIR]
+        exempt = FEED, f'{FEED}\n    not_state = ("feed",)'
+        mended = [OWN_SNAPSHOT, ("int(self.feed or 0)", "0"), exempt] if is_own else [REPAIR]
         site.edit(*mended)
         await site.up()
         if not is_own:
@@ -275,31 +282,124 @@ async def test_below_level_7_a_raise_or_a_restore_lets_the_state_be_written(tmp_
         await site.stop(1)
 
 
-async def test_an_edit_is_named_at_each_replay_until_the_old_code_is_back(tmp_path, caplog):
+async def test_an_edit_is_rejected_or_else_named_until_the_old_code_is_back(tmp_path, caplog):
     named = "replayed under changed code (stall.Stall.pay)"
     async with site_with(tmp_path) as site:
         await site.call("pay", 400)
         paid = await site.call("payments")
+        await site.crash()
         site.edit(LOSING)
         for _ in range(2):
-            await site.crash()
+            with pytest.raises(StartError, match=r"stall.Stall.pay\. .*--accept-edited-commands"):
+                await site.up()
+        for site.accepts_edits in (True, False):  # it needs to be accepted only once
             await site.up()
             assert named in site.warnings
-        assert named in await site.trex(f"status {site.options}")
+            assert named in await site.trex(f"status {site.options}")
+            await site.crash()
         assert any(named in str(getattr(each, "trex_fields", "")) for each in caplog.records)
-        await site.crash()
         site.edit(("class Stall:", "# a comment\n\n\nclass Stall:"))
         await site.up()
         assert await site.call("payments") == paid and not site.warnings
         await site.crash()
 
+
+async def test_salvage_and_a_restore_reject_an_edit_and_other_results(tmp_path):
+    named, accept = "under changed code (stall.Stall.pay)", "--accept-edited-commands"
+    restore = "init new --voters 1 --seed seed --service stall:Stall"
+    async with site_with(tmp_path) as site:
+        await site.call("pay", 400)
+        await site.call("payments")
+        await site.crash()
         site.edit(LOSING)
-        assert named in await site.salvage("--service", "stall:Stall")
+        assert accept in await site.salvage("--service", "stall:Stall", code=1)
+        assert named in await site.salvage("--service", "stall:Stall", accept)
         await site.salvage()
-        assert named in await site.init("wrong", "--seed seed --service stall:Stall")
+        assert accept in await site.trex(restore, 1)
+        assert named in await site.trex(f"{restore} {accept}".replace("new", "edited"))
         site.edit(("cents: int) -> None:", "cents: int) -> None:\n        1 / 0"))
-        said = await site.init("worse", "--seed seed --service stall:Stall")
+        assert "--accept-new-results" in await site.trex(f"{restore} {accept}", 1)
+        said = await site.trex(f"{restore} --accept-new-results")
         assert "with different results (`pay` in slot" in said
+
+
+HELPERS = "(cents, *moment)", "(self.net(cents), *moment)"
+FEES = END, END + """
+    def net(self, cents):
+        return cents - Fees().fee()
+
+
+class Fees:
+    def fee(self):
+        return 0
+
+    def unused(self):
+        return 1
+"""  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("edit", "named"),
+    [
+        (("return cents -", "return cents +"), "stall.Stall.net"),
+        (("return 0", "return 30"), "stall.Fees.fee"),
+        (("return 1", "return 2"), None),
+        ((GENERATOR, "7"), None),
+        (("return self.paid\n", "return self.paid[:]\n"), None),
+    ],
+    ids=["a helper", "its helper", "an unused method", "a command without calls", "a query"],
+)
+async def test_only_an_edit_of_what_the_logged_calls_use_is_rejected(tmp_path, edit, named):
+    async with site_with(tmp_path, HELPERS, FEES) as site:
+        await site.call("pay", 400)
+        paid = await site.call("payments")
+        await site.crash()
+        site.edit(HELPERS, FEES, edit)
+        if named:
+            with pytest.raises(StartError, match=f"edited code: {named}. "):
+                await site.up()
+            site.edit(HELPERS, FEES)  # as the error advises
+            await site.up()
+            await site.stop(1)
+            site.edit(HELPERS, FEES, edit)
+        await site.up()
+        assert await site.call("payments") == paid
+
+
+async def test_an_edit_behind_a_new_level_and_its_rollback_survive_crashes(tmp_path):
+    level = "level_known = 2", "level_known = 3"
+    gated = "append((cents,", "append((cents - 30 * (current.level >= 3),"
+    async with site_with(tmp_path) as site:
+        for edits in ((level, gated), (level, gated), ()):
+            await site.call("pay", 400)
+            paid = await site.call("payments")
+            await site.crash()
+            site.edit(*edits)
+            await site.up()
+            assert await site.call("payments") == paid
+
+
+async def test_a_class_variable_is_moved_into_the_state_although_the_stop_fails(tmp_path):
+    counted = "self.paid.append((cents,", "Stall.last += 1\n        self.paid.append((Stall.last,"
+    declared = "    level_known", "    last = 0\n    level_known"
+    async with site_with(tmp_path, counted, declared) as site:
+        await site.call("pay", 400)
+        said = await site.trex(f"snapshot {site.options}", 1)
+        assert "Stall.last has changed" in said and "--accept-edited-commands" in said
+        assert "--accept-edited-commands" in await site.trex(f"status {site.options}")
+        await site.call("pay", 400)
+        with pytest.raises(VoterFailedError):
+            await site.stop(1)
+        site.edit(counted, declared, ("Stall.last", "self.last"), ("last = 0", "last: int = 0"))
+        with pytest.raises(StartError, match="--accept-edited-commands"):
+            await site.up()
+        site.accepts_edits = True
+        await site.up()
+        await site.stop(1)
+        site.accepts_edits = False
+        await site.up()
+        await site.call("pay", 400)
+        assert [each[0] for each in await site.call("payments")] == [1, 2, 3]
 
 
 async def test_results_of_chance_are_saved_from_a_running_voter_or_accepted(tmp_path):

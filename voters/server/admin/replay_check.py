@@ -5,8 +5,8 @@ machine has been edited, or is not deterministic, the replay may produce a diffe
 voter records a checksum of each result, and compares it during the replay. Only results that come
 from a user's code are compared, and the messages of exceptions are ignored.
 
-Edited code could return the same results and still produce a different state. So replaying with
-edited code always causes a warning.
+Edited code could return the same results and still produce a different state. So a service does
+not replay calls of an edited command, and any other replay with edited code causes a warning.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from trex_paxos.core.replica import name_of
 from trex_paxos.core.sessions import Delivered
 from trex_paxos.core.wire.messages import Kind, OutcomeStatus
 from trex_paxos.runtime.code_fingerprint import CodeHistory, parts_in_words
-from trex_paxos.voters.config import ResultsDifferError
+from trex_paxos.voters.config import CommandsEditedError, ResultsDifferError
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.storage.results import CODE_FILE, MEANING_FILE, VERSIONS_FILE, ResultFiles
@@ -98,6 +98,8 @@ class ReplayCheck:
         """The ways in which the service's class now gives the replayed calls a different
         meaning.
         """
+        self._edits: set[str] = set()
+        """The edited commands of a service that have been replayed, or their edited helpers."""
         cls = replica.service.cls if replica.service else type(replica.machine)
         self._code = CodeHistory(cls, files.notes[CODE_FILE])
 
@@ -180,6 +182,16 @@ class ReplayCheck:
         earlier run, or a replayed call now means something else to the service's class."""
         if self._counts or self._changes:
             raise ResultsDifferError(self._differences())
+
+    def require_accepted(self, *, new_results: bool, edited_commands: bool) -> None:
+        """After the replay, raise what :meth:`require_same` raises, or :class:`CommandsEditedError`
+        if a service has replayed an edited command. The options are the differences that the
+        operator has accepted, and ``new_results`` covers both."""
+        if new_results:
+            return
+        self.require_same()
+        if self._edits and not edited_commands:
+            raise CommandsEditedError(parts_in_words(self._edits))
 
     def accept(self) -> None:
         """Let the new results replace all earlier results. Raises ``OSError`` if the earlier

@@ -33,6 +33,13 @@ class _Recorded(msgspec.Struct, frozen=True, array_like=True):
     """A checksum of each attribute of a new instance."""
 
 
+def _decoded(data: bytes) -> _Recorded | None:
+    try:
+        return msgspec.msgpack.decode(data, type=_Recorded)
+    except ValueError:
+        return None
+
+
 class CallMeaning:
     """What decides the effect of a logged call in ``service``, apart from the method's code: the
     types, the default arguments, and the state that ``__init__`` makes.
@@ -53,6 +60,11 @@ class CallMeaning:
         self.data: Final = encode_unsorted(self._mine)
         """The encoded meaning, which a voter stores."""
 
+    def has_other_level(self, data: bytes) -> bool:
+        """True if the class that recorded ``data`` had a different ``level_known``."""
+        old = _decoded(data)
+        return old is not None and old.level_known != self._mine.level_known
+
     def changes(
         self, data: bytes, given: Collection[tuple[str, tuple[str, ...]]], *, is_from_start: bool
     ) -> list[str]:
@@ -62,11 +74,7 @@ class CallMeaning:
         ``given`` has the calls' methods, with the names of their arguments. ``is_from_start`` means
         that the replay began without a snapshot. Damaged data gives an empty list.
         """
-        if not given or data == self.data:
-            return []
-        try:
-            old = msgspec.msgpack.decode(data, type=_Recorded)
-        except ValueError:
+        if not given or data == self.data or (old := _decoded(data)) is None:
             return []
         found: list[str] = []
         title, new = self._service.cls.__name__, self._mine

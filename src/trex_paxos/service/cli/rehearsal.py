@@ -33,7 +33,7 @@ from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.shards.machine import ShardedMachine, machine_for
 from trex_paxos.service.snapshots.changes.record import Change, recording
-from trex_paxos.voters.config import ResultsDifferError
+from trex_paxos.voters.config import CommandsEditedError, ResultsDifferError
 from trex_paxos.voters.recovery.restore import MachineNeeded, Replayed, check_machine, replayed
 from trex_paxos.voters.storage.results import ResultFiles
 
@@ -146,6 +146,12 @@ class Rehearsal:
                 f"The calls after its snapshot would get other results: {error.differences}. Start "
                 "that voter with the old code, and stop it with SIGTERM, which writes a snapshot"
             )
+        except CommandsEditedError as error:
+            fault = (
+                f"The calls after its snapshot would run edited code: {error.edited}. Start that "
+                "voter with the old code, and stop it with SIGTERM, which writes a snapshot. If "
+                "the edit does not change what those calls do, use --accept-edited-commands instead"
+            )
         except StateUnwritable as error:
             fault = f"The state loads, but no snapshot of it could be written: {error}"
         except (StateError, TooOld, MachineNeeded) as error:
@@ -201,7 +207,7 @@ class Rehearsal:
         recorded = ResultFiles(Path(), seed.tail.incarnation, copy=seed.tail.results)
         with recording() as changes:
             done = replayed(seed.snapshot, merged.values, machine, recorded)
-        done.check.require_same()
+        done.check.require_accepted(new_results=False, edited_commands=False)
         if done.check.doubt:
             _extend(self._found.warnings, done.check.doubt)
         written, state = _next_backup(seed, done, machine)

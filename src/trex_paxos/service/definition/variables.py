@@ -126,7 +126,7 @@ def _names_used_by(cls: type) -> Iterator[str]:
         if isinstance(each, classmethod | staticmethod | property):
             inner = gc.get_referents(each)
         elif isinstance(each, types.FunctionType):
-            names = list(_names_in(each.__code__))
+            names = list(names_in(each.__code__))
             yield from names
             inner = [*map(each.__globals__.get, names), getattr(each, "__wrapped__", None)]
         for function in inner:
@@ -136,11 +136,12 @@ def _names_used_by(cls: type) -> Iterator[str]:
                 todo.append(function)
 
 
-def _names_in(code: types.CodeType) -> Iterator[str]:
+def names_in(code: types.CodeType) -> Iterator[str]:
+    """The global variables and attributes that ``code`` and its inner functions mention."""
     yield from code.co_names
     for each in code.co_consts:
         if isinstance(each, types.CodeType):
-            yield from _names_in(each)
+            yield from names_in(each)
 
 
 def _is_pythons(owner: object, name: str) -> bool:

@@ -1,22 +1,38 @@
-"""Warnings about what a restart would lose, and about what a verification cannot check."""
+"""Rejects a snapshot that is known to lose state, and warns of what cannot be checked."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
+from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.service.definition.notices import Notices
 from trex_paxos.service.definition.service import Service
 from trex_paxos.service.snapshots.verify.attributes import NATIVE_DATA, Attribute
 from trex_paxos.service.snapshots.verify.views import package_of
 
-_LOSSES_MAX: Final = 6
-"""At most this many lost attributes get a warning, which leaves room for other warnings."""
+_NAMED_MAX: Final = 6
+"""An error names at most this many lost attributes or variables."""
+
+
+class StateLossError(StateUnwritable):
+    """A snapshot could be loaded, but would not bring back the whole state."""
+
+
+def loss_error(fault: str, cure: str, titles: Collection[str] = ()) -> StateLossError:
+    """The error for a snapshot with ``fault``. ``titles`` are the names for ``not_state``."""
+    names = ", ".join(f'"{title}"' for title in sorted(titles)[:_NAMED_MAX])
+    exempt = f"write `not_state = ({names},)`" if names else "list its attribute in `not_state`"
+    return StateLossError(
+        f"{fault}. {cure}. If it is not state, as with a cache, {exempt} in the service's class. "
+        "If you edit a command for this, keep what it does, and start each voter once with "
+        "--accept-edited-commands"
+    )
 
 
 class Losses:
-    """Gives ``notices`` a warning for each attribute that the user's own copy hooks lose.
+    """Judges the attributes that copy hooks do not bring back. Warnings go to ``notices``.
 
     Copy hooks are methods such as ``__getstate__``. A library's hooks often rebuild an index or a
     cache, and TRex cannot tell that from a loss. So a whole library gets one warning, which claims
@@ -28,14 +44,14 @@ class Losses:
         listed = {each.partition(".")[0] for each in service.state_packages}
         self._own = set(map(package_of, service.cls.__mro__))
         self._libraries = listed - self._own - sys.stdlib_module_names
-        self._lost: set[str] = set()
         self._unchecked: dict[str, set[str]] = {}
         """The places that the warning of each library names."""
 
-    def warn_of(self, attributes: Iterable[Attribute]) -> None:
-        """Warn of the ``attributes`` that a verification has not found equal, unless in
-        ``not_state``.
+    def check(self, attributes: Iterable[Attribute]) -> None:
+        """Take the ``attributes`` that a verification has not found equal. Raises
+        :class:`StateLossError` for those of the user's own classes, unless in ``not_state``.
         """
+        lost: set[str] = set()
         not_state = self._service.not_state
         found: dict[str, set[str]] = {}
         for attribute in attributes:
@@ -44,15 +60,21 @@ class Losses:
                 continue
             if library:
                 found.setdefault(library, set()).add(title)
-            elif attribute.name != NATIVE_DATA and len(self._lost) < _LOSSES_MAX:
-                self._lost.add(title)
-                self._notices.add(("lost", title), _loss_warning(title))
+            elif attribute.name != NATIVE_DATA:
+                lost.add(title)
         for library, titles in found.items():
             named = self._unchecked.setdefault(library, set())
             if not titles <= named:
                 named |= titles
                 self._notices.remove(("unchecked", library))
                 self._notices.add(("unchecked", library), _library_warning(library, named))
+        if lost:
+            raise loss_error(
+                f"A restart would lose or change {', '.join(sorted(lost)[:_NAMED_MAX])}",
+                "Correct the copy hooks of its class (__getstate__, __setstate__ or __reduce__), "
+                "in a subclass if the class is a library's",
+                lost,
+            )
 
     def _library_of(self, attribute: Attribute) -> str:
         """The listed package that defines the class of ``attribute`` or a base of that class, or
@@ -61,15 +83,6 @@ class Losses:
         if attribute.name == NATIVE_DATA and attribute.packages[0] in self._own:
             found.append(attribute.packages[0])
         return found[0] if found else ""
-
-
-def _loss_warning(title: str) -> str:
-    return (
-        f"A restart would lose or change {title}, because the copy hooks of its class "
-        "(__getstate__, __setstate__ or __reduce__) do not bring it back. Correct "
-        "them, in a subclass if the class is a library's. If the loss is meant, as "
-        f'for a cache, write `not_state = ("{title}",)` into the class of the service.'
-    )
 
 
 def _library_warning(library: str, titles: Iterable[str]) -> str:

@@ -17,7 +17,7 @@ from trex_paxos.service.definition.notices import Notices
 from trex_paxos.service.definition.service import AS_OBJECTS, Service
 from trex_paxos.service.snapshots import sizes, typed
 from trex_paxos.service.snapshots.comparing.own_snapshots import basis_of, own_chunks
-from trex_paxos.service.snapshots.losses import Losses
+from trex_paxos.service.snapshots.losses import Losses, StateLossError, loss_error
 from trex_paxos.service.snapshots.pieces import image_of, named_pieces, unwritable
 from trex_paxos.service.snapshots.processes import (
     Channel,
@@ -41,7 +41,7 @@ from trex_paxos.service.snapshots.trial import LiveState, Passed, Trial
 from trex_paxos.service.values.kinds import Walk
 
 _AS_OBJECTS, _CONVERTED = "kept as objects", "converted"
-_OWN, _UNTRIED = "own snapshot", "untried"
+_UNTRIED = "untried"
 """The keys of warnings."""
 _UNFIT_MAX: Final = 2
 """After so many forks in a row that could not capture the state, the replica captures the state
@@ -74,7 +74,6 @@ class StateWriter:
         self._losses: Final = Losses(service, losses or notices)
         self._template: Final = _templates.get(service) or Template(service)
         _templates[service] = self._template
-        self._has_own_difference = False
         self.may_fall_back = True
         """True if a state that fails in the typed form is kept as objects."""
         self.capturing: Final = threading.RLock()
@@ -154,8 +153,6 @@ class StateWriter:
 
     def _received(self, child: Child | Unforked) -> Iterator[bytes]:
         passed, variables, count = yield from child.receiving()
-        for title, warning in variables.items():
-            self._notices.add(title, warning)
         self._warn(
             _AS_OBJECTS,
             passed.why_not_typed,
@@ -168,7 +165,8 @@ class StateWriter:
             f"{{}}. Snapshots keep it as it is only from feature level {OBJECTS_LEVEL} on. Run "
             "`trex upgrade raise`.",
         )
-        self._warn_of_trial(passed)
+        self._check_trial(passed)
+        self._check_variables(variables)
         for _ in range(count):
             yield (yield from child.receiving())
 
@@ -178,14 +176,27 @@ class StateWriter:
         elif not self._service.keys:  # else another bucket may still have the fault
             self._notices.remove(key)
 
-    def _warn_of_trial(self, passed: Passed) -> None:
+    def _check_variables(self, changed: dict[str, bool]) -> None:
+        """Raise for the service's own variables. Only a library knows if its variable is state."""
+        cure = "Keep its value in an attribute that __init__ sets"
+        for title, is_own in changed.items():
+            fault = (
+                f"{title} has changed, but a snapshot has no variables of classes or modules. So a "
+                "restart would set it back"
+            )
+            if is_own:
+                raise loss_error(fault, cure, [each for each in changed if changed[each]])
+            exempt = f'If it is not state, write `not_state = ("{title}",)`'
+            self._notices.add(title, f"{fault}. {cure}. {exempt}.")
+
+    def _check_trial(self, passed: Passed) -> None:
         self._warn(
             _UNTRIED,
             passed.why_untried,
             "Snapshots are written without verification: {}. Nothing checks that a restart brings "
             "the state back, so test that yourself.",
         )
-        self._losses.warn_of(passed.findings.lost)
+        self._losses.check(passed.findings.lost)
 
     def _own(self, instances: Sequence[object]) -> list[Iterator[bytes]]:
         """Capture states by the class's own ``snapshot`` method.
@@ -197,23 +208,17 @@ class StateWriter:
 
         def verify(trial: Trial, channel: Channel | Unforked) -> None:
             for instance, data in zip(instances, snapshots, strict=True):
-                compared = None if self._has_own_difference else instance
-                channel.send(trial.run_own(service, compared, data))
+                channel.send(trial.run_own(service, instance, data))
 
         child = self._forked(verify, lambda: sum(map(len, snapshots)))
         hasher = cache(lambda: worker_of(self._template.process()))
 
         def chunks(data: bytes) -> Iterator[bytes]:
             passed = yield from child.receiving()
-            self._warn_of_trial(passed)
+            self._check_trial(passed)
             if passed.own_difference:
-                self._has_own_difference = True
-                self._notices.add(
-                    _OWN,
-                    f"snapshot() and restore() do not bring back everything: "
-                    f"{passed.own_difference}. Keep it in both, or name its attribute in "
-                    "`not_state` if it is no state.",
-                )
+                fault = "snapshot() and restore() do not bring back everything"
+                raise loss_error(f"{fault}: {passed.own_difference}", "Keep it in both")
             yield from own_chunks(service.cls, data, lambda: hasher().call(_own_basis, data))
 
         return _in_turn(self._template, child, list(map(chunks, snapshots)))
@@ -258,26 +263,9 @@ def _own_basis(service: Service, data: bytes) -> BasisChunk:
     return basis_of(service.cls, data)
 
 
-def _changed_variables(service: Service) -> dict[str, str]:
-    """A warning for each changed class or module variable, by the variable's title.
-
-    For a variable of the service's own classes in the object form, this raises ``StateUnwritable``
-    instead: while no snapshot is written, the journal keeps what the variable holds. A warning
-    suffices for a variable of a library or a module, which the surrounding program may use too, and
-    for a typed class, whose annotations define the state.
-    """
-    warnings = {}
-    for variable in service.shared_variables.changed():
-        kind = "class" if isinstance(variable.owner, type) else "module"
-        fault = (
-            f"{variable.title} has changed, but it is a variable of a {kind}, which no "
-            "snapshot has. So a restart would set it back. Keep its value in an attribute that "
-            f'__init__ sets. If it is no state, write `not_state = ("{variable.title}",)`'
-        )
-        if kind == "class" and variable.is_own and service.asks_for_objects:
-            raise StateUnwritable(fault)
-        warnings[variable.title] = f"{fault}."
-    return warnings
+def _changed_variables(service: Service) -> dict[str, bool]:
+    """The title of each changed class or module variable, and whether it is the service's own."""
+    return {each.title: each.is_own for each in service.shared_variables.changed()}
 
 
 def _own_snapshot(service: Service, instance: Any) -> bytes:  # noqa: ANN401
@@ -299,17 +287,21 @@ def why_not_restorable(
     losses: Notices | None = None,
     *,
     may_fall_back: bool = False,
+    may_lose: bool = False,
 ) -> str:
     """Why a snapshot in the class's chosen form would not restore ``instance`` exactly, or "".
 
-    With ``may_fall_back``, the object form is accepted too. ``losses`` gets the warnings about copy
-    hooks. Raises ``TrialAborted`` if the verification itself fails, as for lack of memory.
+    With ``may_fall_back``, the object form is accepted too, and with ``may_lose``, a snapshot that
+    loads but loses a part. ``losses`` gets the warnings about libraries' copy hooks. Raises
+    ``TrialAborted`` if the verification itself fails, as for lack of memory.
     """
     writer = StateWriter(service, Notices(), losses)
     writer.may_fall_back = may_fall_back
     while True:  # after _UNFIT_MAX rounds there is no fork
         with suppress(UnfitForFork):
-            return _why_not(lambda: writer.captured([instance], OBJECTS_LEVEL)[0])
+            return _why_not(
+                lambda: writer.captured([instance], OBJECTS_LEVEL)[0], may_lose=may_lose
+            )
 
 
 def faults_of(service: Service, instance: object, names: list[str]) -> list[str]:
@@ -322,13 +314,13 @@ def faults_of(service: Service, instance: object, names: list[str]) -> list[str]
     return list(filter(None, faults if any(faults) else [why(names)]))  # two may share an object
 
 
-def _why_not(steps: Callable[[], Iterator[object]]) -> str:
+def _why_not(steps: Callable[[], Iterator[object]], *, may_lose: bool = False) -> str:
     try:
         deque(steps(), 0)
     except TrialAborted:
         raise
     except StateUnwritable as error:
-        return str(error)
+        return "" if may_lose and isinstance(error, StateLossError) else str(error)
     return ""
 
 

@@ -222,8 +222,7 @@ def _own_side(service: Service, instance: object) -> TrialSide:
 def _verify_own(service: Service, data: bytes, record: Record | None) -> Passed:
     """Restore ``data``, a class's own snapshot, and compare the result with ``record``, if any.
 
-    The class defines the state, so a difference is only a warning in the result. Raises
-    ``StateUnwritable`` if ``restore`` fails.
+    A difference is part of the result. Raises ``StateUnwritable`` if ``restore`` fails.
     """
     instance = _new_instance(service)
     try:
@@ -373,14 +372,13 @@ class Trial:
                 why_not_typed = fault
         raise StateUnwritable(_why(live, why_not_typed, fault))
 
-    def run_own(self, service: Service, instance: object | None, data: bytes) -> Passed:
+    def run_own(self, service: Service, instance: object, data: bytes) -> Passed:
         """Verify ``data``, a class's own snapshot of ``instance``, and return the findings.
 
-        Without an ``instance``, ``data`` is only restored. Raises ``StateUnwritable`` if the
-        restore fails.
+        Raises ``StateUnwritable`` if the restore fails.
         """
         record = None
-        if instance is not None and not self._why_untried:
+        if not self._why_untried:
             with suppress(Exception):  # the state may hold objects of other threads
                 record = record_of(_own_side(service, instance), {})
         return self._ask(_verify_own, data, record) or Passed(why_untried=self._why_untried)

@@ -17,11 +17,13 @@ from trex_paxos.core.wire.messages import Value
 from trex_paxos.runtime.code_fingerprint import code_of
 from trex_paxos.service.calls.kept_calls import KeptCall, KeptCalls, checksum_of
 from trex_paxos.service.machine import ServiceMachine
-from trex_paxos.voters.recovery.restore import UnopenedMachine, replayed_life
+from trex_paxos.voters.recovery.restore import Judge, UnopenedMachine, replayed_life
 from trex_paxos.voters.server.replica import Replica
 
 
-def first_life(merged: Merged, machine: ServiceMachine, warn: Callable[[str], None]) -> Replica:
+def first_life(
+    merged: Merged, machine: ServiceMachine, warn: Callable[[str], None], judge: Judge
+) -> Replica:
     """The replica from which a restored cluster starts: the snapshot and the later commands of
     ``merged``, applied to the new ``machine`` of a service.
 
@@ -36,7 +38,7 @@ def first_life(merged: Merged, machine: ServiceMachine, warn: Callable[[str], No
         checksum = checksum_of(value.command, result)
         calls.append(KeptCall(slot, value.time_ms, value.command, checksum))
 
-    replica = replayed_life(merged, machine, warn, after_command=keep)
+    replica = replayed_life(merged, machine, warn, judge, after_command=keep)
     for text in machine.warnings:
         warn(text)
     if _can_be_written(machine):
