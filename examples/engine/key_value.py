@@ -163,6 +163,7 @@ def main() -> None:
                 after_slot=options.after_slot,
             )
         elif options.action == "salvage":
+            os.umask(0o077)  # the file holds all of the data
             options.state.write_bytes(salvage(KeyValues(), storage))
         else:
             asyncio.run(serve(storage, options.id))
