@@ -277,26 +277,3 @@ def test_the_trial_passes_here_and_notices_a_library_that_is_imported_late(tmp_p
     assert (ran := tried()).returncode == 0, ran.stderr
     (tmp_path / "starlette.py").touch()
     assert "starlette" in tried().stderr
-
-
-@pytest.mark.parametrize("fault", [None, "python", "list", "copy"])
-def test_send_fails_only_if_the_files_were_not_copied(tmp_path, fault):
-    (home := tmp_path / "trex").mkdir()
-    if fault == "list":
-        (home / "machines").write_text("a mistyped line of text\n")
-    python = "return 2" if fault == "python" else f'"{sys.executable}" "$@"'
-    script = f"""
-        . "{ROOT}/deploy/install/functions.sh"
-        TREX_DEPLOY="{ROOT}/deploy"
-        _send_files() {{ true; }}
-        send_credentials() {{ {"false" if fault == "copy" else "true"}; }}
-        python3() {{ {python}; }}
-        send app1 www-data shop
-    """
-    ran = subprocess.run(
-        ["bash", "-c", script], env={"HOME": str(tmp_path)}, capture_output=True, text=True
-    )
-    assert (ran.returncode != 0) == (fault == "copy")
-    assert ("Add the line 'app1 www-data shop'" in ran.stderr) == (fault in ("python", "list"))
-    if fault is None:
-        assert (home / "machines").read_text().endswith("\napp1 www-data shop\n")

@@ -12,10 +12,23 @@ from pathlib import Path
 
 import pytest
 from repair import __main__ as command_line
-from repair import console, files, machines, on_server, remains, server, trex
+from repair import (
+    console,
+    files,
+    lost_majority,
+    machines,
+    remains,
+    restore,
+    server,
+    ssh,
+    trex,
+    voters,
+)
 from repair.cluster_file import ClusterFile
-from repair.console import RepairError
+from repair.console import Refusal, RepairError
 from repair.machines import Delivery
+from repair.on_server import aside, journal
+from repair.on_server.reply import read_reply, write_reply
 
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.seed import LIFE_SLOTS
@@ -35,7 +48,7 @@ def cluster():
 def home(tmp_path, monkeypatch):
     monkeypatch.setattr(files, "HOME", tmp_path)
     monkeypatch.setattr(files, "CLUSTER", tmp_path / "cluster")
-    monkeypatch.setattr(files, "_NEXT_CLUSTER", tmp_path / "cluster.next")
+    monkeypatch.setattr(files, "NEXT_CLUSTER", tmp_path / "cluster.next")
     monkeypatch.setattr(files, "CREDENTIALS", tmp_path / "cluster/credentials")
     monkeypatch.setattr(machines, "PATH", tmp_path / "machines")
     monkeypatch.setattr(console, "tasks", [])
@@ -76,11 +89,14 @@ def test_a_layout_that_cannot_be_edited_is_rejected():
         inline.with_voter(inline.voter(2).on("c"))
 
 
-def test_a_confirmation_counts_only_for_its_own_cluster(monkeypatch):
-    monkeypatch.setenv("ANYWAY", "aaaaaaaa")
-    console.refuse_unless_confirmed("a" * 32, ["It works."])
-    with pytest.raises(RepairError, match=r"It works\.\n.*ANYWAY=bbbbbbbb before"):
-        console.refuse_unless_confirmed("b" * 32, ["It works."])
+def test_a_confirmation_counts_only_for_its_own_cluster_and_kinds(monkeypatch):
+    works, full = Refusal("works", "It works."), Refusal("space", "It is full.")
+    monkeypatch.setenv("ANYWAY", "aaaaaaaa_works")
+    console.refuse_unless_confirmed("a" * 32, [works])
+    with pytest.raises(RepairError, match=r"It works\.\n.*ANYWAY=bbbbbbbb_works before"):
+        console.refuse_unless_confirmed("b" * 32, [works])
+    with pytest.raises(RepairError, match=r"It is full\.\n.*ANYWAY=aaaaaaaa_works_space before"):
+        console.refuse_unless_confirmed("a" * 32, [full])
 
 
 def objections(cluster, states, backup, learners=(), works=False, snapshot=0):
@@ -92,8 +108,9 @@ def objections(cluster, states, backup, learners=(), works=False, snapshot=0):
         if state != "-"
     }
     status = trex.Status(works, {}, frozenset(), frozenset(learners), frozenset(), "")
-    left = remains.Remains(cluster, status, journals, frozenset(learners))
-    return " ".join(remains.objections(left, backup))
+    left = remains.Remains(cluster, status, journals, frozenset(learners), {})
+    found = restore.objections(left, backup, 0) if backup else lost_majority.objections(left, [])
+    return " ".join(each.text for each in found)
 
 
 def test_no_new_cluster_is_made_while_a_majority_has_its_journals(cluster):
@@ -114,7 +131,7 @@ def test_a_backup_is_not_restored_while_a_voter_has_newer_data(cluster):
     assert "snapshot that is newer" in objections(cluster, lost, BACKUP, snapshot=101)
     assert objections(cluster, lost, BACKUP, snapshot=100) == ""
     assert objections(cluster, lost, BACKUP, snapshot=LIFE_SLOTS) == "", "it is the initial data"
-    assert on_server.LIFE_SLOTS == LIFE_SLOTS
+    assert journal.LIFE_SLOTS == LIFE_SLOTS
 
 
 def test_an_unreachable_majority_may_be_a_second_cluster(cluster):
@@ -142,6 +159,22 @@ def test_a_machine_that_is_left_out_stays_off_the_list(monkeypatch):
     monkeypatch.setattr("sys.stdin", io.StringIO("app1\n"))
     machines.review((), machines.read(), asks=True)
     assert machines.read() == [web]
+
+
+@pytest.mark.usefixtures("home")
+def test_a_stolen_voter_is_removed_before_another_is_added(cluster, monkeypatch, capsys):
+    three = cluster.without_voter(4).without_voter(5)
+    status = trex.Status(True, dict(enumerate(HOSTS[:3], 1)), *[frozenset()] * 3, "")
+    monkeypatch.setattr(ClusterFile, "read", lambda: three)
+    monkeypatch.setattr(trex, "status", lambda: status)
+    monkeypatch.setattr("sys.stdin", io.StringIO("trex3\n"))
+    with pytest.raises(RepairError, match="First run `remove_voters 3`, even if"):
+        machines.review(three.voters.values(), machines.read(), asks=True)
+    with pytest.raises(RepairError, match="stolen or is gone, continue anyway"):
+        voters.remove_voters([3], asks=False)
+    assert "voter 3 on trex3" in capsys.readouterr().out
+    with pytest.raises(RepairError, match="trex2 already has voter 2"):
+        voters.add_voters(["trex6", "trex2"], asks=False)
 
 
 @pytest.mark.usefixtures("home")
@@ -177,11 +210,19 @@ def test_data_behind_a_link_is_set_aside_on_its_own_disk(tmp_path):
     (link := tmp_path / "voter-1").symlink_to(real)
     for text in ("first", "second"):
         (link / "journal").write_text(text)
-        on_server._empty(link)
-        on_server._empty(link)
+        aside.empty(link)
+        aside.empty(link)
     assert link.is_symlink() and list(link.iterdir()) == []
     kept = sorted(path.read_text() for path in real.parent.glob("old-*/journal"))
     assert kept == ["first", "second"]
+
+
+def test_a_reply_is_complete_or_rejected():
+    write_reply([b"one\n", b"two"], out := io.BytesIO())
+    whole = out.getvalue()
+    assert read_reply(b"hello" + whole + b"bye") == b"one\ntwo"
+    assert all(read_reply(whole[:length]) is None for length in range(len(whole)))
+    assert read_reply(whole.replace(b"\n", b"\r\n")) is None
 
 
 def test_arguments_reach_a_server_as_text(tmp_path):
@@ -189,9 +230,13 @@ def test_arguments_reach_a_server_as_text(tmp_path):
     (directory / "snapshots").mkdir(parents=True)
     (snapshot := directory / f"snapshots/{7:016d}.snapshot").touch()
     text = f'cluster_id = "ab"\n[[voters]]\nid = 1\ndirectory = {json.dumps(str(directory))}'
-    script = server._script(on_server.examine, {"text": text, "voter": 1})
-    shown = subprocess.check_output(["bash", "-c", script], cwd=tmp_path)
-    assert json.loads(shown) == {"state": "missing", "snapshots": [str(snapshot)]}
+    script = ssh._script(journal.examine, {"text": text, "voter": 1})
+    shown = subprocess.check_output(["bash", "-c", script], cwd=tmp_path, input=b"")
+    assert json.loads(read_reply(shown)) == {
+        "state": "missing",
+        "slot": 0,
+        "snapshots": [str(snapshot)],
+    }
     assert not (tmp_path / "ran").exists()
 
 

@@ -15,47 +15,28 @@ install_on() { _run_installer install "$@"; }
 # back_on HOST [UNIT...]: undo install_on.
 back_on() { _run_installer back "$@"; }
 
-_run_installer() {
-  local action=$1 host=$2
+# The subshell removes the archive. It is complete before it is sent, and gzip detects any change on the way.
+_run_installer() (
+  action=$1 host=$2
   shift 2
-  tar -c -C ~/trex wheel -C "$TREX_DEPLOY/install" install.py | ssh "root@$host" '
-    sent=$(mktemp -d) && trap "rm -rf $sent" EXIT && tar -x --no-same-owner -C "$sent" || exit
+  archive=$(mktemp) && trap 'rm -f "$archive"' EXIT &&
+    tar -czf "$archive" -C ~/trex wheel -C "$TREX_DEPLOY/install" install.py || exit
+  ssh -o RequestTTY=no "root@$host" '
+    [ ! -t 0 ] || { echo "The login runs commands in a terminal, which would corrupt the files." >&2; exit 1; }
+    sent=$(mktemp -d) && trap "rm -rf $sent" EXIT && tar -xz --no-same-owner -C "$sent" || exit
     chmod -R a+rX "$sent/wheel"
     if ! python3 -I -c "import ensurepip" 2> /dev/null; then
       apt-get update && apt-get install -y python3-venv || exit
     fi
-    python3 -I "$sent/install.py"' "$action" '"$sent/wheel"' "$@"
-}
+    python3 -I "$sent/install.py"' "$action" '"$sent/wheel"' "$@" < "$archive"
+)
 
 # send HOST USER NAME: copy the cluster file and the credentials NAME, which only USER may read.
 # It adds a line to ~/trex/machines, so that a recovery knows where new credentials belong.
-send() {
-  _send_files "$1" root 644 ~/trex/cluster /etc/trex cluster.toml && send_credentials "$@" || return
-  _repair record -- "$1" "$2" "$3" ||
-    echo "Warning: the files were sent, but not recorded. Add the line '$1 $2 $3' to ~/trex/machines." >&2
-}
+send() { _repair send "$@"; }
 
 # send_credentials HOST USER NAME: the same without the cluster file.
-send_credentials() {
-  local folder=/etc/trex/credentials/$3
-  ls ~/trex/cluster/credentials/"$3" > /dev/null &&
-    ssh "root@$1" "umask 022; folder=$(_quoted "$folder") user=$(_quoted "$2")"'
-      mkdir -p "$folder" && chown "$user:" "$folder" && chmod 700 "$folder"' &&
-    _send_files "$1" "$2" 600 ~/trex/cluster/credentials/"$3" "$folder" .
-}
-
-# _send_files HOST USER MODE FROM TO NAME. The files get their names only when all are on the disk,
-# because a voter does not start with an empty file, or with a key that is not its certificate's.
-_send_files() {
-  tar -c --dereference -C "$4" "$6" | ssh "root@$1" "set -e; umask 022; mkdir -p $(_quoted "$5")"'
-    sent=$(mktemp -d /etc/trex/.sent.XXXXXX); trap "rm -rf $sent" EXIT
-    mkdir "$sent/files"; cd "$sent/files"'"
-    tar -x; chown $(_quoted "$2"): *; chmod $(_quoted "$3") *; sync -f .
-    mv * $(_quoted "$5"); sync -f $(_quoted "$5")"
-}
-
-# _quoted WORD: print WORD so that a remote shell reads it as text.
-_quoted() { printf %q "$1"; }
+send_credentials() { _repair send_credentials "$@"; }
 
 # healthy: wait up to five minutes until no voter has a problem, and it is safe to stop any one of them.
 healthy() {
@@ -120,7 +101,8 @@ send_all() { _repair send_all "$@"; }
 fetch_backup() { _repair fetch_backup "$@"; }
 restore_backup() { _repair restore_backup "$@"; }
 recover_majority() { _repair recover_majority "$@"; }
+cancel_recovery() { _repair cancel_recovery "$@"; }
 switch_over() { _repair switch_over "$@"; }
 
 # settings.sh does not export APP.
-_repair() { APP=${APP-} ANYWAY=${ANYWAY-} PYTHONPATH=$TREX_DEPLOY/install python3 -P -m repair "$@"; }
+_repair() { APP=${APP-} PYTHONPATH=$TREX_DEPLOY/install python3 -P -m repair "$@"; }

@@ -6,13 +6,31 @@ import argparse
 import os
 import re
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from repair import backups, console, files, keys, machines, recovery, sending, voters
+from repair import (
+    backups,
+    cancel,
+    console,
+    files,
+    keys,
+    lost_majority,
+    machines,
+    recovery,
+    restore,
+    sending,
+    uploads,
+    voters,
+)
 from repair.console import RepairError, say
 
 INTERRUPTED: Final = 130
+_SENDING: Final[dict[str, Callable[[machines.Delivery], None]]] = {
+    "send": uploads.send,
+    "send_credentials": uploads.send_credentials,
+}
 _MOVE: Final = re.compile(r"(\d+)=(.*)", re.DOTALL)
 
 
@@ -55,8 +73,15 @@ def _parser(name: str) -> argparse.ArgumentParser:
         case "switch_over":
             parser.description = "Move machines that missed a recovery to the new cluster."
             add("hosts", metavar="HOST", type=_host, nargs="+")
-        case "record":
-            add("delivery", nargs=3)
+        case "cancel_recovery":
+            parser.description = "Go back to the old cluster, unless a new voter has started."
+        case "send" | "send_credentials":
+            what = "the cluster file and " if name == "send" else ""
+            parser.description = f"Copy {what}the credentials NAME, which only USER may read."
+            add("host", metavar="HOST")
+            add("user", metavar="USER")
+            add("name", metavar="NAME")
+            return parser
         case _:
             parser.error("there is no such command")
     if name in ("restore_backup", "recover_majority"):
@@ -101,8 +126,12 @@ def _run(name: str, given: argparse.Namespace) -> None:
             backups.fetch_backup(given.name)
         case "switch_over":
             sending.switch_over(given.hosts)
-        case _:  # restore_backup and recover_majority
-            recovery.recover(given.request)
+        case "cancel_recovery":
+            cancel.cancel_recovery()
+        case "restore_backup":
+            restore.restore_backup(given.request)
+        case _:
+            lost_majority.recover_majority(given.request)
 
 
 def main(name: str, *words: str) -> int:
@@ -114,8 +143,8 @@ def main(name: str, *words: str) -> int:
     os.umask(0o077)  # backups and seeds hold all of the cluster's data
     code = 0
     try:
-        if name == "record":
-            machines.record(machines.Delivery(*given.delivery))
+        if name in _SENDING:  # these take no lock, so that several can run concurrently
+            _SENDING[name](machines.Delivery(given.host, given.user, given.name))
             return 0
         files.lock()
         files.finish_switch()

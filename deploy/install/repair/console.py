@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from typing import Final, TextIO
+from typing import Final, NamedTuple, TextIO
 
-CONFIRMATION_DIGITS: Final = 8
+_SHORT_ID_DIGITS: Final = 8
 
 tasks: Final[list[str]] = []
 """What the operator must still do. It is printed last, even after a failure."""
@@ -28,21 +28,46 @@ def to_do(task: str) -> None:
         tasks.append(task)
 
 
-def confirmation(cluster_id: str) -> str:
-    """The words that overrule a refusal. They name the cluster, and a restore changes the cluster's
-    id, so a line from the shell's history cannot restore twice."""
-    return f"ANYWAY={cluster_id[:CONFIRMATION_DIGITS]}"
+def short(cluster_id: str) -> str:
+    """The part of a cluster's id that messages and confirmations use."""
+    return cluster_id[:_SHORT_ID_DIGITS]
 
 
-def is_confirmed(cluster_id: str) -> bool:
-    """True if the operator has overruled the refusals for this cluster."""
-    return f"ANYWAY={os.environ.get('ANYWAY')}" == confirmation(cluster_id)
+class Refusal(NamedTuple):
+    """A reason to stop, which the operator can overrule. ``kind`` is one word that names it."""
+
+    kind: str
+    text: str
 
 
-def refuse_unless_confirmed(cluster_id: str, reasons: Sequence[str]) -> None:
-    """Stop if there are ``reasons``. All are shown together, since one confirmation covers all."""
-    if reasons and not is_confirmed(cluster_id):
-        advice = f"To continue anyway, put {confirmation(cluster_id)} before the command."
-        raise RepairError("\n".join([*reasons, advice]))
-    for reason in reasons:
-        say(f"You have overruled this: {reason}")
+def _confirmed_kinds(cluster_id: str) -> list[str]:
+    named, *kinds = os.environ.get("ANYWAY", "").split("_")
+    return kinds if named == short(cluster_id) else []
+
+
+def confirmation(cluster_id: str, *kinds: str) -> str:
+    """The words that overrule refusals of these ``kinds``, and those that are overruled already.
+    They name the cluster, and a restore changes the cluster's id, so a line from the shell's
+    history cannot restore twice."""
+    words = dict.fromkeys((short(cluster_id), *_confirmed_kinds(cluster_id), *kinds))
+    return f"ANYWAY={'_'.join(words)}"
+
+
+def is_confirmed(cluster_id: str, kind: str) -> bool:
+    """True if the operator has overruled this kind of refusal for this cluster."""
+    return kind in _confirmed_kinds(cluster_id)
+
+
+_overruled: Final[set[Refusal]] = set()
+
+
+def refuse_unless_confirmed(cluster_id: str, refusals: Sequence[Refusal]) -> None:
+    """Stop unless all ``refusals`` are overruled. All are shown, with one confirmation."""
+    if not all(is_confirmed(cluster_id, each.kind) for each in refusals):
+        words = confirmation(cluster_id, *(each.kind for each in refusals))
+        advice = f"To continue anyway, put {words} before the command, on the same line."
+        raise RepairError("\n".join([*(each.text for each in refusals), advice]))
+    for refusal in refusals:
+        if refusal not in _overruled:
+            _overruled.add(refusal)
+            say(f"You have overruled this: {refusal.text}")

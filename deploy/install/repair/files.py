@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from repair.console import RepairError, say
-from repair.on_server import dated_name
+from repair.on_server.aside import dated_name
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
@@ -20,7 +20,7 @@ CLUSTER: Final = HOME / "cluster"
 CREDENTIALS: Final = CLUSTER / "credentials"
 LIFE_SEED: Final = CLUSTER / "life.seed"
 """The initial data of a restored cluster. Other clusters have no such file."""
-_NEXT_CLUSTER: Final = HOME / "cluster.next"
+NEXT_CLUSTER: Final = HOME / "cluster.next"
 
 _Plan = TypeVar("_Plan", bound="DataclassInstance")
 
@@ -65,26 +65,27 @@ def set_aside(path: Path) -> None:
 
 def switch_cluster(new: Path) -> None:
     """Make the directory ``new`` the operator's cluster, and set the old one aside."""
-    set_aside(_NEXT_CLUSTER)
-    rename(new, _NEXT_CLUSTER)
+    if new != NEXT_CLUSTER:
+        set_aside(NEXT_CLUSTER)
+        rename(new, NEXT_CLUSTER)
     set_aside(CLUSTER)
     finish_switch()
 
 
 def finish_switch() -> None:
     """Take the last step of :func:`switch_cluster`, if an interruption has left it undone."""
-    if _NEXT_CLUSTER.exists() and not CLUSTER.exists():
-        rename(_NEXT_CLUSTER, CLUSTER)
+    if NEXT_CLUSTER.exists() and not CLUSTER.exists():
+        rename(NEXT_CLUSTER, CLUSTER)
 
 
-def _plan_file(name: str, cluster: Path = CLUSTER) -> Path:
+def _plan_file(name: str, cluster: Path | None = None) -> Path:
     # Plans are kept with their cluster, so that a restore leaves the old cluster's plans behind.
-    return cluster / "plans" / f"{name}.json"
+    return (cluster or CLUSTER) / "plans" / f"{name}.json"
 
 
-def load_plan(name: str, kind: type[_Plan]) -> _Plan | None:
+def load_plan(name: str, kind: type[_Plan], cluster: Path | None = None) -> _Plan | None:
     """The recorded plan of an unfinished command, if there is one."""
-    path = _plan_file(name)
+    path = _plan_file(name, cluster)
     try:
         return kind(**json.loads(path.read_text()))
     except FileNotFoundError:
@@ -93,11 +94,11 @@ def load_plan(name: str, kind: type[_Plan]) -> _Plan | None:
         raise RepairError(f"{path} is unreadable: {error}. Move it away to start over.") from None
 
 
-def save_plan(name: str, plan: DataclassInstance, cluster: Path = CLUSTER) -> None:
+def save_plan(name: str, plan: DataclassInstance, cluster: Path | None = None) -> None:
     """Record a plan durably."""
     path = _plan_file(name, cluster)
     path.parent.mkdir(exist_ok=True)
-    _sync(cluster)
+    _sync(path.parent.parent)
     write(path, json.dumps(dataclasses.asdict(plan), indent=2))
 
 

@@ -6,9 +6,9 @@ import time
 from dataclasses import dataclass
 from typing import Any, Final
 
-from repair import checks, files, machines, server, trex
+from repair import checks, files, machines, ssh, trex, uploads
 from repair.cluster_file import ClusterFile
-from repair.console import RepairError, refuse_unless_confirmed, say, to_do
+from repair.console import Refusal, RepairError, refuse_unless_confirmed, say, to_do
 
 _PLAN: Final = "rotate-keys"
 WAIT_S: Final = 120
@@ -29,7 +29,7 @@ def rotate_keys(*, asks: bool) -> None:
     checks.working_cluster(cluster)
     checks.require_credentials(cluster.voters.values())
     for voter in cluster.voters.values():
-        server.require_reachable(voter.host, f"Repair, replace or remove voter {voter.id} first.")
+        ssh.require_reachable(voter.host, f"Repair, replace or remove voter {voter.id} first.")
     machines.review(cluster.voters.values(), (), asks=asks)
     plan = files.load_plan(_PLAN, Rotation)
     is_resumed, keys = plan is not None, _key_numbers()
@@ -65,7 +65,7 @@ def _deliver(cluster: ClusterFile, left_behind: set[str]) -> None:
     """Send the voters their keys, and wait until all processes use them. The listeners that the
     operator gives up are added to ``left_behind``, and are not awaited again."""
     for voter in cluster.voters.values():
-        server.send_credentials(voter.host, "trex", voter.name)
+        uploads.upload(voter.host, None, [machines.Delivery(voter.host, "trex", voter.name)])
     say("Waiting until every voter and listener has the keys.")
     until_s = time.monotonic() + WAIT_S
     while gaps := {
@@ -81,7 +81,8 @@ def _deliver(cluster: ClusterFile, left_behind: set[str]) -> None:
         if any(process.startswith("voter") for process in gaps):
             raise RepairError("\n".join([paused, *lines]))
         warning = "A listener that is left behind may stop receiving changes."
-        refuse_unless_confirmed(cluster.id, ["\n".join([paused, *lines, warning])])
+        refusal = Refusal("listeners", "\n".join([paused, *lines, warning]))
+        refuse_unless_confirmed(cluster.id, [refusal])
         left_behind.update(gaps)
 
 

@@ -8,22 +8,21 @@ from __future__ import annotations
 
 import fcntl
 import os
-import re
 import shlex
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
 from repair import files, trex
 from repair.cluster_file import Voter
 from repair.console import RepairError, say, to_do
+from repair.on_server.host import VOTER_NAME
 
 PATH: Final = files.HOME / "machines"
 _HEADING: Final = (
     "# HOST USER NAME, for all credentials that `send` has copied. Recoveries and changes of the\n"
     "# voters send credentials to these machines. Delete the lines of one that is stolen or gone.\n"
 )
-_VOTER_NAME: Final = re.compile(r"voter-\d+")
 
 
 class Delivery(NamedTuple):
@@ -68,7 +67,7 @@ def record(delivery: Delivery) -> None:
     """Add to the list. Several ``send`` commands may do this concurrently."""
     with (files.HOME / ".machines.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if delivery not in read() and not _VOTER_NAME.fullmatch(delivery.name):
+        if delivery not in read() and not VOTER_NAME.fullmatch(delivery.name):
             files.write(PATH, f"{PATH.read_text(encoding='utf-8').rstrip()}\n{_line(delivery)}")
 
 
@@ -80,7 +79,7 @@ def deliverable(deliveries: Sequence[Delivery] | None = None) -> list[Delivery]:
     return [each for each in wanted if states.get(each.name, "revoked") != "revoked"]
 
 
-def review(voters: Iterable[Voter], deliveries: Sequence[Delivery], *, asks: bool) -> None:
+def review(voters: Collection[Voter], deliveries: Sequence[Delivery], *, asks: bool) -> None:
     """Show who is about to get credentials. If ``asks`` is set, let the operator take machines off
     the list."""
     voter_rows = [Delivery(each.host, "trex", each.name) for each in voters]
@@ -101,10 +100,11 @@ def review(voters: Iterable[Voter], deliveries: Sequence[Delivery], *, asks: boo
     if unknown := sorted(left_out - {each.host for each in rows}):
         raise RepairError(f"{unknown[0]!r} is not one of these machines. Nothing was sent.")
     _forget(left_out)
-    if voter_hosts := sorted(left_out & {each.host for each in voter_rows}):
+    if lost := [each for each in voters if each.host in left_out]:
         raise RepairError(
-            f"{voter_hosts[0]} has a voter, so it cannot be left out. Nothing was sent. Run "
-            "remove_voters first, or add ID=HOST to a recovery to give the voter another machine."
+            f"{lost[0].host} has a voter, so it cannot be left out. Nothing was sent. First run "
+            f"`remove_voters {' '.join(str(each.id) for each in lost)}`, even if that leaves fewer "
+            f"than three voters. In a recovery, add {lost[0].id}=HOST to the command instead."
         )
 
 
@@ -124,4 +124,4 @@ def unrecorded() -> list[str]:
     """The names of the credentials for which the list has no machine."""
     known = {"admin", *(each.name for each in read())}
     names = sorted(path.name for path in files.CREDENTIALS.iterdir() if path.is_dir())
-    return [name for name in names if name not in known and not _VOTER_NAME.fullmatch(name)]
+    return [name for name in names if name not in known and not VOTER_NAME.fullmatch(name)]

@@ -1,14 +1,17 @@
-"""The plans of a recovery, which other commands also consult."""
+"""The plans that more than one command consults."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final
 
 from repair import files
 
 RECOVERY: Final = "recovery"
 SALVAGE: Final = "salvage"
+ORIGIN: Final = "origin"
+ADDED: Final = "added"
 
 
 @dataclass
@@ -17,6 +20,29 @@ class Salvage:
     it has no vote, so a repetition would mistake these for survivors."""
 
     learners: list[int]
+
+
+@dataclass
+class Added:
+    """The machines whose voters have joined, until every machine has the new cluster file."""
+
+    hosts: list[str]
+
+
+@dataclass
+class Origin:
+    """What was known when a recovery began. This is not part of :class:`Recovery`, because version
+    0.13.0 rejects a plan with unknown fields."""
+
+    last_slot: int = 0
+    """The last slot of the old cluster that the new one has, or 0 if that is unknown."""
+    taken_over: list[str] = field(default_factory=list)
+    """The other clusters whose machines the operator has agreed to use in this recovery."""
+
+    @classmethod
+    def load(cls) -> Origin:
+        """The origin of the current cluster."""
+        return files.load_plan(ORIGIN, cls) or cls()
 
 
 @dataclass
@@ -41,10 +67,15 @@ class Recovery:
         """The machines where an earlier voter must still be stopped."""
         return {host for hosts in self.to_retire.values() for host in hosts}
 
+    @property
+    def advice(self) -> str:
+        """The ways out of a recovery whose cluster is not running yet."""
+        return f"To go back, run cancel_recovery. To finish it, run: {self.command}"
+
     @classmethod
-    def load(cls) -> Recovery | None:
-        """The plan of the current cluster, if its recovery has work left."""
-        return files.load_plan(RECOVERY, cls)
+    def load(cls, cluster: Path | None = None) -> Recovery | None:
+        """The plan in a cluster's directory, by default the current one, if work is left."""
+        return files.load_plan(RECOVERY, cls, cluster)
 
     def save(self) -> None:
         """Record the progress."""

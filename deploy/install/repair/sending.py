@@ -6,11 +6,13 @@ import shlex
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
-from repair import checks, cluster_file, files, machines, on_server, server
+from repair import checks, cluster_file, files, lineage, machines, server, ssh, uploads
 from repair.cluster_file import ClusterFile
-from repair.console import RepairError, say, to_do
+from repair.console import RepairError, refuse_unless_confirmed, say, to_do
 from repair.machines import Delivery
-from repair.plans import Recovery
+from repair.on_server import followers, journal
+from repair.on_server.host import ETC
+from repair.plans import ADDED, Origin, Recovery
 
 RESTART_APPLICATIONS: Final = (
     "Restart your own applications. If one embeds a listener with a store, first move the store's "
@@ -45,21 +47,23 @@ def send_everywhere(cluster: ClusterFile) -> None:
     for name in machines.unrecorded():
         to_do(f"No machine is listed for {name}. If one uses it, run: send HOST USER {name}")
     _fail_for(missed, "send_all")
+    files.drop_plan(ADDED)
 
 
 def _require_harmless(host: str, cluster: ClusterFile) -> None:
     """Stop if replacing the cluster file on ``host`` would separate a process from its data."""
-    if reasons := server.objections_to(host, cluster):
+    owner = server.owner_of(host)
+    if owner.id in lineage.predecessors() and owner.units:
         raise RepairError(
-            f"{reasons[0]} Nothing was sent to it. If it missed a recovery, run: switch_over {host}"
+            f"{host} has missed a recovery, so it got nothing. Run: switch_over {host}"
         )
     for voter in (each for each in cluster.voters.values() if each.host == host):
-        step = on_server.journal_elsewhere
-        if journal := server.take_step(host, step, text=cluster.text, voter=voter.id):
+        step = journal.journal_elsewhere
+        if path := ssh.take_step(host, step, text=cluster.text, voter=voter.id):
             raise RepairError(
-                f"Voter {voter.id} has its journal in {journal}, but {cluster_file.PATH} gives it "
+                f"Voter {voter.id} has its journal in {path}, but {cluster_file.PATH} gives it "
                 f"other directories. Nothing was sent to {host}. Copy the voter's `directory` and "
-                f"`journal_directory` from {on_server.ETC}/cluster.toml on that machine."
+                f"`journal_directory` from {ETC}/cluster.toml on that machine."
             )
 
 
@@ -68,7 +72,7 @@ def switch_over(hosts: Sequence[str]) -> None:
     cluster = ClusterFile.read()
     if not files.LIFE_SEED.exists():
         raise RepairError("This cluster has never been restored. To update machines, use send_all.")
-    checks.working_cluster(cluster, cluster.voters)
+    checks.require_current_keys(cluster, checks.working_cluster(cluster, cluster.voters).voting)
     deliveries = [each for each in machines.deliverable() if each.host in hosts]
     recovery = Recovery.load()
     old_hosts = recovery.old_hosts & set(hosts) if recovery else set()
@@ -80,7 +84,11 @@ def switch_over(hosts: Sequence[str]) -> None:
                 f"NAME for each, such as `{host} trex listener`, and repeat the command."
             )
     for host in old_hosts:
-        server.require_reachable(host, "Its old voter has not been stopped.")
+        ssh.require_reachable(host, "Its old voter has not been stopped.")
+    # A machine that only has an old voter to stop is skipped if another cluster has it now.
+    named = filter(ssh.is_reachable, dict.fromkeys(each.host for each in deliveries))
+    refusals = [each for host in named for each in server.objections_to(host, cluster)]
+    refuse_unless_confirmed(cluster.id, refusals)
     if recovery:
         retire_old_voters(recovery, cluster, old_hosts)
     if deliveries:
@@ -93,9 +101,38 @@ def retire_old_voters(plan: Recovery, cluster: ClusterFile, hosts: Collection[st
     current = {(each.id, each.host) for each in cluster.voters.values()}
     for key, listed in plan.to_retire.items():
         stale = [host for host in listed if (int(key), host) not in current]
-        missed = server.retire(int(key), [host for host in stale if host in hosts])
-        plan.to_retire[key] = [host for host in stale if host in missed or host not in hosts]
+        done = [host for host in stale if host in hosts and _retire(cluster, int(key), host)]
+        plan.to_retire[key] = [host for host in stale if host not in done]
     plan.save()
+
+
+def _retire(cluster: ClusterFile, number: int, host: str) -> bool:
+    """Stop an old voter, and report writes that it may hold. False if ``host`` is unreachable."""
+    if not ssh.is_reachable(host):
+        settings = cluster.voters[number].settings if number in cluster.voters else {}
+        place = settings.get("journal_directory") or settings.get("directory", "its directory")
+        to_do(
+            f"If {host} comes back, run `switch_over {host}` to stop the old voter {number}. It "
+            f"may still be running, and hold writes that the new cluster is missing, in {place}."
+        )
+        return False
+    try:
+        was_running = server.stop_voter(number, host, disables=True)
+    except ssh.OtherClusterError as error:
+        say(str(error))
+        return True
+    if left := ssh.take_step(host, journal.examine_old, voter=number):
+        recovered = Origin.load().last_slot
+        newer = left["slot"] - recovered if recovered else 0
+        if was_running or newer > 0:
+            state = "was still running" if was_running else "is stopped"
+            ahead = f" Its log is {newer} slots ahead of the recovered data." if newer > 0 else ""
+            to_do(
+                f"The old voter {number} on {host} {state}, and may hold writes that the new "
+                f"cluster is missing.{ahead} Its journal is in {left['journal']}. To keep its "
+                f"data, run this there: trex-voter salvage --id {number} --out FILE"
+            )
+    return True
 
 
 def switch_machines(cluster: ClusterFile, deliveries: Sequence[Delivery]) -> None:
@@ -107,16 +144,13 @@ def switch_machines(cluster: ClusterFile, deliveries: Sequence[Delivery]) -> Non
 
 def _send(host: str, cluster: ClusterFile, deliveries: Sequence[Delivery]) -> None:
     say(f"Sending the cluster file and credentials to {host}.")
-    server.send_cluster_file(host, cluster)
-    for each in deliveries:
-        if each.host == host:
-            server.send_credentials(*each)
+    uploads.upload(host, cluster, deliveries)
 
 
 def _switch(host: str, cluster: ClusterFile, deliveries: Sequence[Delivery]) -> None:
-    server.take_step(host, on_server.leave_old_cluster, cluster_id=cluster.id)
+    ssh.take_step(host, followers.leave_old_cluster, cluster_id=cluster.id)
     _send(host, cluster, deliveries)
-    has_proxy_agent = server.take_step(host, on_server.join_new_cluster)
+    has_proxy_agent = ssh.take_step(host, followers.join_new_cluster)
     if (recovery := Recovery.load()) and host in recovery.to_switch:
         recovery.to_switch.remove(host)
         recovery.save()
@@ -133,7 +167,7 @@ def _visit(hosts: Iterable[str], work: Callable[[str], None]) -> list[str]:
     missed = []
     for host in dict.fromkeys(hosts):
         try:
-            server.require_reachable(host, "Continuing without it.")
+            ssh.require_reachable(host, "Continuing without it.")
             work(host)
         except RepairError as error:
             say(str(error))
@@ -146,6 +180,7 @@ def _fail_for(missed: Sequence[str], command: str) -> None:
         to_do(f"When the machines that were missed work again, run: {command}")
         raise RepairError(
             f"The cluster works, but these machines were missed: {', '.join(missed)}. If one is "
-            f"permanently gone, delete its lines from {machines.PATH}, or replace its voter. If "
-            "one was reinstalled, first set it up again as in docs/install.md."
+            "permanently gone or belongs to another cluster, delete its lines from "
+            f"{machines.PATH}, or replace its voter. If one was reinstalled, first set it up again "
+            "as in docs/install.md."
         )

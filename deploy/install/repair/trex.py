@@ -10,20 +10,22 @@ from pathlib import Path
 from typing import Any, Final
 
 from repair import cluster_file
-from repair.console import RepairError
+from repair.console import RepairError, say
 
 STATUS_DEADLINE_S: Final = 10
 CHANGE_DEADLINE_S: Final = 120
 """How long a change of the cluster may go without progress."""
 
 
-def _call(words: tuple[object, ...], *, captures: bool) -> subprocess.CompletedProcess[str]:
+def _call(
+    words: tuple[object, ...], config: Path | None = None, *, captures: bool
+) -> subprocess.CompletedProcess[str]:
     # The variables of the operator's shell must not point the command at another cluster.
     ignored = ("TREX_CREDENTIALS", "TREX_GROUP", "TREX_WATCH", "TREX_CERT_OUT")
     variables = {name: value for name, value in os.environ.items() if name not in ignored}
     return subprocess.run(
         ["trex", *map(str, words)],  # noqa: S607 - settings.sh puts it on the PATH
-        env=variables | {"TREX_CONFIG": str(cluster_file.PATH)},
+        env=variables | {"TREX_CONFIG": str(config or cluster_file.PATH)},
         capture_output=captures,
         text=True,
         check=False,
@@ -36,9 +38,9 @@ def run(*words: object) -> None:
         raise RepairError(f"`trex {words[0]}` exited with {code}. The cause is shown above.")
 
 
-def rows(*words: object) -> list[dict[str, Any]]:
+def rows(*words: object, config: Path | None = None) -> list[dict[str, Any]]:
     """Run a command silently, and return its JSON. Raises :class:`RepairError` if it fails."""
-    ran = _call((*words, "--json"), captures=True)
+    ran = _call((*words, "--json"), config, captures=True)
     if ran.returncode:
         raise RepairError(f"`trex {words[0]} {words[1]}` failed: {ran.stderr.strip()}")
     return list(json.loads(ran.stdout))
@@ -57,6 +59,13 @@ def verify(path: Path) -> Snapshot:
     """Check a file. Raises :class:`RepairError` if it is missing or corrupt."""
     (row,) = rows("snapshot", "verify", path.absolute())
     return Snapshot(path, row["cluster_id"], row["slot"])
+
+
+def save_last_backup(directory: Path, config: Path | None = None) -> None:
+    """Save a backup of a working cluster that is about to be replaced."""
+    target = directory / "last.backup"
+    rows("snapshot", "save", target, "--deadline", CHANGE_DEADLINE_S, config=config)
+    say(f"A last backup of the old cluster is in {target}.")
 
 
 def certificate_states() -> dict[str, str]:
@@ -79,9 +88,9 @@ class Status:
     error: str
 
 
-def status() -> Status:
-    """Ask the voters. This also succeeds if none responds."""
-    ran = _call(("status", "--json", "--deadline", STATUS_DEADLINE_S), captures=True)
+def status(config: Path | None = None) -> Status:
+    """Ask the voters of ``config``, by default the operator's. It succeeds if none responds."""
+    ran = _call(("status", "--json", "--deadline", STATUS_DEADLINE_S), config, captures=True)
     answers = [row for row in json.loads(ran.stdout or "[]") if "incarnation" in row]
     informed = [row for row in answers if row["eras"]]
     seats = max(informed, key=lambda row: row["fixed"])["eras"]["now"]["seats"] if informed else []

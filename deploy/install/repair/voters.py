@@ -11,9 +11,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from repair import checks, files, machines, sending, server, trex
+from repair import checks, files, machines, sending, server, ssh, trex
 from repair.cluster_file import ClusterFile, Voter
-from repair.console import RepairError, refuse_unless_confirmed, say, to_do
+from repair.console import Refusal, RepairError, refuse_unless_confirmed, say, to_do
+from repair.formatting import format_voter
+from repair.plans import ADDED, Added
 
 FEWEST_VOTERS: Final = 3
 
@@ -57,7 +59,7 @@ def replace_voter(number: int, asked: str | None, *, asks: bool) -> None:
     draft = cluster.with_voter(new)
     checks.require_credentials([new])
     advice = f"If it is permanently gone, name another machine: replace_voter {number} HOST"
-    server.require_reachable(new.host, advice)
+    ssh.require_reachable(new.host, advice)
 
     earlier = files.load_plan(name, Replacement)
     is_same = earlier is not None and (earlier.asked, earlier.host) == (asked, new.host)
@@ -71,7 +73,7 @@ def replace_voter(number: int, asked: str | None, *, asks: bool) -> None:
     plan.to_retire = server.retire(number, plan.to_retire)
     if resumed is None:
         files.drop_plan(name)
-        server.format_voter(draft, new)
+        format_voter(draft, new)
     files.save_plan(name, plan)
     server.start_voter(new)
     trex.run("voters", "replace", number, "--by", new.address, "--deadline", trex.CHANGE_DEADLINE_S)
@@ -109,25 +111,29 @@ def _check_replacement(cluster: ClusterFile, status: trex.Status, old: Voter, ne
     refuse_unless_confirmed(cluster.id, [*reasons, *_reasons_to_keep(cluster, status, old)])
 
 
-def _reasons_to_keep(cluster: ClusterFile, status: trex.Status, voter: Voter) -> list[str]:
+def _reasons_to_keep(cluster: ClusterFile, status: trex.Status, voter: Voter) -> list[Refusal]:
     """Why a voter's journal should not be given up. Empty if it is lost already."""
     if voter.id in status.learners:
         return []
     who, unit = f"Voter {voter.id} on {voter.host}", f"trex-voter@{voter.id}"
-    journal = server.examine(cluster, voter) if server.is_reachable(voter.host) else None
+    is_ours = ssh.is_reachable(voter.host) and not server.other_owner(voter.host)
+    journal = server.examine(cluster, voter) if is_ours else None
     if journal is not None and not journal.has_data:
         return []
     if voter.id in status.voting:
-        return [f"{who} is running and has its vote, so it needs no replacement."]
+        return [
+            Refusal("voting", f"{who} is running and has its vote, so it needs no replacement.")
+        ]
     if journal is None:
         return []
     if journal.state == "running":
-        return [f"{who} is running, but does not respond. Run `trex doctor` to find out why."]
+        text = f"{who} is running, but does not respond. Run `trex doctor` to find out why."
+        return [Refusal("running", text)]
     if journal.state == "unchecked":
-        reinstall = f"install_on {voter.host} {unit}"
-        return [f"{who} has a journal, but TRex does not run there. Reinstall it: {reinstall}"]
+        advice = f"Reinstall it: install_on {voter.host} {unit}"
+        return [Refusal("journal", f"{who} has a journal, but TRex does not run there. {advice}")]
     start = f"ssh root@{voter.host} systemctl start {unit}"
-    return [f"{who} can start from its journal. Start it instead: {start}"]
+    return [Refusal("journal", f"{who} can start from its journal. Start it instead: {start}")]
 
 
 def add_voters(hosts: Sequence[str], *, asks: bool) -> None:
@@ -135,12 +141,16 @@ def add_voters(hosts: Sequence[str], *, asks: bool) -> None:
     cluster = draft = ClusterFile.read()
     hosts = list(dict.fromkeys(hosts))
     present = {voter.host for voter in cluster.voters.values()}
+    unfinished = files.load_plan(ADDED, Added) or Added([])
+    for host in hosts:
+        if host not in unfinished.hosts and not files.load_plan(f"add-{host}", Addition):
+            checks.require_no_voter(cluster, host)
     plans = {
         host: files.load_plan(f"add-{host}", Addition) for host in hosts if host not in present
     }
     status = checks.working_cluster(cluster, [plan.id for plan in plans.values() if plan])
     for host in plans:
-        server.require_reachable(host, "No voter was added.")
+        ssh.require_reachable(host, "No voter was added.")
     reasons = []
     for host in plans:
         if not (objections := server.objections_to(host, cluster)):
@@ -163,12 +173,13 @@ def add_voters(hosts: Sequence[str], *, asks: bool) -> None:
         files.save_plan(f"add-{voter.host}", plan)
     for voter, plan in joining:
         if not plan.is_formatted or server.examine(draft, voter).is_lost:
-            server.format_voter(draft, voter)
+            format_voter(draft, voter)
             files.save_plan(f"add-{voter.host}", Addition(voter.id, is_formatted=True))
         server.start_voter(voter)
     if joining:
         addresses = (voter.address for voter, _ in joining)
         trex.run("voters", "add", *addresses, "--deadline", trex.CHANGE_DEADLINE_S)
+    files.save_plan(ADDED, Added(list(dict.fromkeys((*unfinished.hosts, *hosts)))))
     draft.save()
     for host in hosts:
         files.drop_plan(f"add-{host}")
@@ -203,9 +214,15 @@ def remove_voters(numbers: Sequence[int], *, asks: bool) -> None:
     if not remaining:
         raise RepairError("A cluster needs at least one voter.")
     leaving = [number for number in numbers if number in status.hosts]
+    for number, host in hosts.items():
+        say(f"This removes voter {number} on {host}.")
     if leaving and remaining < FEWEST_VOTERS:
-        reason = "With fewer than three voters, one failure stops the cluster. Add voters first."
-        refuse_unless_confirmed(cluster.id, [reason])
+        reason = (
+            "With fewer than three voters, one failure stops the cluster. If a machine was stolen "
+            "or is gone, continue anyway, and run add_voters afterwards. Otherwise, add voters "
+            "first."
+        )
+        refuse_unless_confirmed(cluster.id, [Refusal("few", reason)])
     for number in numbers:
         draft = draft.without_voter(number)
     machines.review(draft.voters.values(), machines.deliverable(), asks=asks)

@@ -1,0 +1,23 @@
+"""Giving a voter its files and an empty journal."""
+
+from __future__ import annotations
+
+from repair import files, server, uploads
+from repair.cluster_file import ClusterFile, Voter
+from repair.console import say
+from repair.machines import Delivery
+from repair.on_server import voter as steps
+from repair.ssh import take_step
+
+
+def format_voter(cluster: ClusterFile, voter: Voter, *, keeps_record: bool = False) -> None:
+    """Set aside whatever the voter had before, and format it. With ``keeps_record``, the server
+    notes how to undo this."""
+    host, has_seed = voter.host, files.LIFE_SEED.exists()
+    server.install_if_needed(host)
+    say(f"Formatting voter {voter.id} on {host}.")
+    neighbours = [each.id for each in cluster.voters.values() if each.host == host]
+    which = {"text": cluster.text, "voter": voter.id}
+    take_step(host, steps.clear_voter, **which, neighbours=neighbours, keeps_record=keeps_record)
+    uploads.upload(host, cluster, [Delivery(host, "trex", voter.name)], with_seed=has_seed)
+    take_step(host, steps.format_voter, **which, has_seed=has_seed)

@@ -1,0 +1,56 @@
+"""The steps for a machine with listeners, an agent or the hourly backups."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+from repair.on_server.aside import empty, move_into_subdirectory
+from repair.on_server.host import BACKUPS, DATA, ETC, cluster_id_in, enabled, run, sync
+from repair.on_server.reply import chunks_of
+
+
+def _followers() -> list[str]:
+    return enabled("trex-listener@", "trex-render@", "trex-agent.")
+
+
+def leave_old_cluster(cluster_id: str) -> None:
+    """Stop the listeners and the agent, and set the old cluster's stores and backups aside."""
+    if units := _followers():
+        run("systemctl", "stop", *units)
+    marker = ETC / "switched-to"  # so that a repetition leaves the new cluster's files alone
+    # Until the new cluster file arrives, a reboot makes the listeners create old stores again.
+    has_new_file = cluster_id_in(ETC) == cluster_id
+    if has_new_file and marker.exists() and marker.read_text() == cluster_id:
+        return
+    for unit in enabled("trex-listener@"):
+        empty(DATA / f"listener-{unit.partition('@')[2].removesuffix('.service')}")
+    empty(DATA / "agent")
+    # trex-backup would count these among its own backups, and prune them.
+    move_into_subdirectory(BACKUPS, sorted(BACKUPS.glob("trex-*.backup")), "backups")
+    sync(BACKUPS)
+    marker.write_text(cluster_id)
+    sync(ETC)
+
+
+def join_new_cluster() -> bool:
+    """Start the listeners and the agent, and make a first backup if this server makes the backups.
+    Returns True if the server has a proxy agent, which is left to the operator."""
+    if units := _followers():
+        run("systemctl", "start", *units)
+    if enabled("trex-backup.timer"):
+        # `start` would only wait for a run that is still trying to reach the old cluster.
+        run("systemctl", "restart", "trex-backup")
+    return bool(enabled("trex-proxy-agent."))
+
+
+def list_backups() -> list[str]:
+    """The hourly backups, including those that a recovery has set aside."""
+    paths = (*BACKUPS.glob("trex-*.backup"), *BACKUPS.glob("old-*/trex-*.backup"))
+    return [str(path) for path in paths]
+
+
+def read_file(path: str) -> Iterator[bytes]:
+    """The content of a backup or a snapshot."""
+    with Path(path).open("rb") as file:
+        yield from chunks_of(file)

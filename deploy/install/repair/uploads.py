@@ -1,0 +1,99 @@
+"""Copying the cluster file and credentials to a server: ``send`` and ``send_credentials``."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import NamedTuple
+
+from repair import files, lineage, machines, server, ssh
+from repair.cluster_file import ClusterFile
+from repair.console import RepairError, refuse_unless_confirmed, say
+from repair.machines import Delivery
+from repair.on_server import delivery
+from repair.on_server.host import cluster_id_in
+
+
+class _File(NamedTuple):
+    path: str
+    user: str
+    mode: int
+    data: bytes
+
+
+def keys_of(name: str) -> list[delivery.Keys]:
+    """Describe the keys in the operator's credentials ``name``, if there are any."""
+    if (keys := delivery.describe_keys(files.CREDENTIALS / name)) is None:
+        return []
+    issued = []
+    for path in sorted(files.CLUSTER.glob("authority/issued/*.pem")) if keys["signing"] else ():
+        with suppress(ValueError):
+            if (found := delivery.describe_certificate(path)).get("holder") == keys["holder"]:
+                issued.append(found["certificate"])
+    return [keys | {"issued": issued}]
+
+
+def upload(
+    host: str,
+    cluster: ClusterFile | None,
+    deliveries: Iterable[Delivery] = (),
+    *,
+    with_seed: bool = False,
+) -> None:
+    """Give ``host`` a cluster file, those of ``deliveries`` that belong there, and the seed if
+    ``with_seed`` is set. If a file cannot be read, or the server rejects one, none is replaced."""
+    sent = [_File("cluster.toml", "root", 0o644, cluster.text.encode())] if cluster else []
+    keys = []
+    try:
+        for _, user, name in (each for each in deliveries if each.host == host):
+            paths = sorted((files.CREDENTIALS / name).iterdir())
+            sent += [
+                _File(f"credentials/{name}/{path.name}", user, 0o600, path.read_bytes())
+                for path in paths
+                if not path.name.startswith(".")
+            ]
+            if not any(each.path.startswith(f"credentials/{name}/") for each in sent):
+                raise RepairError(f"{files.CREDENTIALS / name} is empty. Issue it again.")
+            keys += keys_of(name)
+        if with_seed:
+            sent.append(_File(files.LIFE_SEED.name, "trex", 0o600, files.LIFE_SEED.read_bytes()))
+    except OSError as error:
+        raise RepairError(f"Nothing was sent to {host}: {error}") from None
+    listed = [
+        {
+            "path": path,
+            "user": user,
+            "mode": mode,
+            "size": len(data),
+            "digest": delivery.digest(data),
+        }
+        for path, user, mode, data in sent
+    ]
+    data = b"".join(each.data for each in sent)
+    ssh.exchange(host, delivery.receive, {"files": listed, "keys": keys}, data)
+
+
+def send_credentials(wanted: Delivery, cluster: ClusterFile | None = None) -> None:
+    """Copy credentials to the machine that the operator has named, with ``cluster`` if given."""
+    try:
+        upload(wanted.host, cluster, [wanted])
+    except ssh.OtherClusterError as error:
+        owner = error.owner
+        if owner.units or owner.applications:
+            refusal = server.refusal_to_take_over(wanted.host, owner)
+            refuse_unless_confirmed(cluster_id_in(files.CLUSTER), [refusal])
+        else:
+            say(f"{owner.in_words(wanted.host)} Continuing, because nothing there uses it.")
+        lineage.confirmed.add(owner.id)
+        upload(wanted.host, cluster, [wanted])
+
+
+def send(wanted: Delivery) -> None:
+    """Copy the cluster file and credentials, and record where the credentials belong."""
+    send_credentials(wanted, ClusterFile.read())
+    try:
+        machines.record(wanted)
+    except (RepairError, OSError) as error:
+        advice = f"Add the line '{' '.join(wanted)}' to {machines.PATH}."
+        say(f"Warning: the files were sent, but not recorded: {error}\n{advice}", sys.stderr)
