@@ -84,6 +84,10 @@ class Kubectl:
         match words[2:]:
             case ["get", "configmap", "trex-cluster", "-o", r"jsonpath={.data.cluster\.toml}"]:
                 return f"cat {self.objects}/trex-cluster/cluster.toml"
+            case ["get", "configmap", name, "--ignore-not-found", "-o", "name"]:
+                return f"[ ! -e {self.objects}/{name} ] || echo {name}"
+            case ["get", "secret", name, "-o", r"jsonpath={.data.keys\.toml}"]:
+                return f"base64 -w 0 {self.objects}/{name}/keys.toml"
             case ["get", "statefulset", "trex", "-o", "jsonpath={.status.readyReplicas}"]:
                 return f"echo {sum(not self.cluster.why_not_ready(pod) for pod in PODS) or ''}"
             case ["get", "statefulset", "trex", "-o", path] if "volumes[*].name" in path:
@@ -127,6 +131,11 @@ class Kubectl:
         if options == [f"deploy/{READER}"]:
             return shlex.join(self.cluster.inside(READER, command)) + redirect
         pod, *container = (each for each in options if each != "-i")
+        if container == ["-c", "voter"]:
+            is_running = self.cluster.pods[pod].running
+            return (
+                shlex.join(self.cluster.inside(pod, command)) + redirect if is_running else "false"
+            )
         assert container == ["-c", "format"] and self.held[pod].running, words
         return shlex.join(self.cluster.inside(pod, command, "initContainers")) + redirect
 

@@ -14,7 +14,6 @@ from tests.e2e.operations.kubectl import Kubectl
 from tests.e2e.operations.pods import (
     ADMIN,
     DEADLINE_S,
-    GUIDE,
     KUBECTL,
     LISTENER,
     PODS,
@@ -26,7 +25,8 @@ from tests.e2e.operations.pods import (
 from tests.e2e.operations.test_kubernetes import cluster, recipe  # noqa: F401 - a fixture
 
 SURVIVORS, RESTORE = recipe("k8s survivors"), recipe("k8s backup")
-FETCH, RESTART_LISTENERS = recipe("reader.yaml"), recipe("part=listener")
+FETCH, RESTART_LISTENERS = recipe("k8s fetch"), recipe("part=listener")
+CANCEL = recipe("k8s cancel")
 PATIENT = f"export TREX_DEADLINE={DEADLINE_S}; "
 HOURLY = "trex-20270101T000000Z.backup"
 
@@ -107,6 +107,15 @@ def test_a_lost_majority_is_recovered_although_every_step_is_interrupted(kubectl
     assert "--accept-loss" in output and "go back to the old cluster" in output
     succeed(kubectl, re.search("instead, run: (.*)", output)[1])
     assert pods.pods["trex-2"].running
+
+    # The recovery is interrupted when only the start of the new voters is left, and is cancelled.
+    objects = files_in(pods.place / "objects")
+    kubectl.interfere = lambda words: "exit 1" if words[2:4] == ["delete", "configmap"] else None
+    assert "go back to the old cluster" in refusal(kubectl, f"{command} --accept-loss")
+    kubectl.interfere = lambda _: None
+    succeed(kubectl, CANCEL)
+    assert pods.pods["trex-2"].running and files_in(pods.place / "objects") == objects
+    assert files_in(pods.place / "k8s" / "authority") == authority
     pods.pods["trex-2"].kill()
     journal = files_in(claims / "trex-2" / "voter-3")
 
@@ -115,13 +124,13 @@ def test_a_lost_majority_is_recovered_although_every_step_is_interrupted(kubectl
     def interrupt_once(words):
         """The connection breaks just after each distinct request has taken effect."""
         step = (*words, (pods.place / "objects" / "trex-hold").exists())
-        if step in seen or {"get", "test", "create"} & set(words):  # these change nothing
+        if step in seen or {"get", "test", "create", "voter"} & set(words):  # these change nothing
             return None
         seen.add(step)
         return f"({kubectl.reply_to(words)}); kill -KILL 0"
 
     kubectl.interfere = interrupt_once
-    for _ in range(30):
+    for _ in range(50):
         code, output = kubectl.run(f"{command} --accept-loss")
         if code == 0:
             break
@@ -129,19 +138,20 @@ def test_a_lost_majority_is_recovered_although_every_step_is_interrupted(kubectl
     assert code == 0 and len(seen) > 10, output
     assert keys(kubectl) == {"colour": "green", "size": "1"}
     assert token(kubectl) > before
-    assert [files_in(each) for each in claims.glob("*/old-*")] == [journal]
+    assert [files_in(each) for each in claims.glob("*/old-*-voter-*")] == [journal]
     assert [files_in(each) for each in pods.place.glob("k8s-old-*/cluster/authority")] == [
         authority
     ]
 
     admin(kubectl, "trex config put size 2")
     assert "already been replaced" in succeed(kubectl, command)
+    assert "nothing to cancel" in refusal(kubectl, CANCEL)
     for pod in PODS:  # a new manifest restarts the voters in turn
         shutil.copy(pods.place / "k8s" / "life.seed", claims / pod)
         assert pods.pods[pod].terminate() == 0
         pods.start(pod)
         pods.until_ready(pod)
-    assert keys(kubectl)["size"] == "2" and len(list(claims.glob("*/old-*"))) == 1
+    assert keys(kubectl)["size"] == "2" and len(list(claims.glob("*/old-*-voter-*"))) == 1
 
 
 @pytest.mark.e2e
@@ -232,12 +242,9 @@ def test_a_corrupt_journal_and_a_newly_formatted_volume_do_not_count_as_survivor
 
     output = refusal(kubectl, command)
     assert f"without the data of voter {home.name[-1]}" in output and "--accept-loss" in output
-    snapshot = re.search(r"/var/lib/trex/\S+\.snapshot", output)[0]
-    copy = re.search("`(kubectl [^`]* cat PATH > FILE)`", GUIDE.read_text())[1]
-    succeed(kubectl, copy.replace("POD", home.parent.name).replace("PATH", snapshot))
-    code, output = kubectl.run(f"{command} FILE", typed="\n")
+    code, output = kubectl.run(command, typed="\n")
     assert code == 1 and "Type LOST" in output and "go back to the old cluster" in output, output
-    code, output = kubectl.run(f"{command} FILE", typed="LOST\n")
+    code, output = kubectl.run(command, typed="LOST\n")
     assert code == 0 and "ARE LOST" in output and "Revocations were taken" in output, output
     assert "trex-voter format" not in output and "--after-slot" not in output, output
     assert keys(kubectl) == {"colour": "green", "size": "1"}
