@@ -50,12 +50,15 @@ async def restarted_after_formatting(voters, directory, slots, age_ms=0, prepare
         yield listener
 
 
-async def asked_twice(voters):
-    """Wait until a whole round of the check has ended."""
+async def assert_not_diverged(voters, listener):
+    """Wait for a whole round of the check, which must not find another history."""
+
+    def rounds():
+        return sum(voter == 1 and getattr(asked, "past", False) for voter, asked in voters.asked)
+
     voters.asked.clear()
-    await voters.until(
-        lambda: sum(v == 1 and getattr(asked, "past", False) for v, asked in voters.asked) >= 2
-    )
+    await voters.until(lambda: rounds() >= 2 or listener.status.differs_since)
+    assert listener.status.differs_since is None
 
 
 def cut(voters):
@@ -83,7 +86,7 @@ async def test_data_of_another_history_is_not_served(backbone, tmp_path, slots, 
 async def test_one_voter_with_another_history_proves_nothing(backbone, tmp_path):
     async with restarted_after_formatting(backbone, tmp_path, 5) as listener:
         backbone.formatted = {1}
-        await asked_twice(backbone)
+        await assert_not_diverged(backbone, listener)
         with pytest.raises(DeadlineError):
             await listener.wait_ready(0)
         assert listener.state.config["a"].value == "old"
@@ -92,8 +95,7 @@ async def test_one_voter_with_another_history_proves_nothing(backbone, tmp_path)
 @pytest.mark.parametrize("age_ms", [-1, 3_600_000], ids=["never", "long ago"])
 async def test_a_short_log_proves_nothing_unless_it_was_just_confirmed(backbone, tmp_path, age_ms):
     async with restarted_after_formatting(backbone, tmp_path, 5, age_ms) as listener:
-        await asked_twice(backbone)
-        assert listener.status.differs_since is None
+        await assert_not_diverged(backbone, listener)
 
 
 async def test_a_log_that_reaches_the_listeners_slot_is_compared_by_its_hash(backbone):

@@ -167,8 +167,10 @@ async def test_a_diverged_listener_keeps_only_sql_status_and_last_known(
         with monkeypatch.context() as diverged:
             diverged.setattr(ListenerComparison, "differs_since", slot)
             commit(backbone, put("other", "1"))
+            await asyncio.wait([subscriber], timeout=DEADLINE_S / 2)
+            assert subscriber.done()
             with pytest.raises(NotReadyError, match="diverged"):
-                await asyncio.wait_for(subscriber, DEADLINE_S)
+                subscriber.result()
             assert_refuses(listener, "diverged")
             for read in (lambda: listener.pick("key"), listener.changes, listener.capture):
                 with pytest.raises(NotReadyError, match="diverged"):
