@@ -84,6 +84,7 @@ async def test_the_write_credentials_limit_a_token_but_no_certificate(served, ba
         web, token = Web(port, without_certificate()), {"authorization": f"Bearer {TOKEN}"}
         assert (await web.ask("/v1/config/other%2Fa", **token)).error == (403, "forbidden")
         assert (await web.ask("/v1/config/app%2Fa", **token)).error == (404, "not_found")
+        assert (await web.ask("/v1/changes?prefix=other/", **token)).error == (403, "forbidden")
         assert (await web.ask("/v1/config", **token)).json["entries"] == []
 
 

@@ -12,20 +12,25 @@ from trex_paxos.etcd.watch import streams
 from trex_paxos.listeners.http import events
 from trex_paxos.listeners.listener import replica_of
 from trex_paxos.voters.client.watch import etcd_port
+from trex_paxos.voters.client.watch.exchange import NotNowError
 from trex_paxos.voters.client.watch.follower import PortFollower
 
 
 @pytest.fixture
 def comparisons(monkeypatch):
-    """A queue with an item for each time that a watch has compared the ports, and stayed."""
+    """A queue that says, for each time that a watch has compared the ports, whether it stayed."""
     monkeypatch.setattr(events, "HEARTBEAT_S", 0.05)
     monkeypatch.setattr(streams, "PROGRESS_NOTIFY_S", 0.02)
     monkeypatch.setattr(etcd_port, "QUIET_S", 0.05)
     compare, done = PortFollower._leave_for_newer, asyncio.Queue()
 
     async def counted(*arguments):
-        await compare(*arguments)
-        done.put_nowait(None)
+        try:
+            await compare(*arguments)
+        except NotNowError:
+            done.put_nowait(False)
+            raise
+        done.put_nowait(True)
 
     monkeypatch.setattr(PortFollower, "_leave_for_newer", counted)
     return done
@@ -67,5 +72,5 @@ async def test_it_stays_while_no_address_has_newer_data(ports, kind, comparisons
     via = [*addresses, f"unix:{ports.base}/nothing"]
     async with client.watch(ports.prefix, via=via) as watch, asyncio.timeout(PATIENT_S):
         for _ in range(3):
-            await comparisons.get()
+            assert await comparisons.get()
         assert watch.via == addresses[0]

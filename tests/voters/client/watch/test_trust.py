@@ -102,7 +102,7 @@ async def test_a_revoked_certificate_ends_the_watch(ports, kind):
 async def test_a_prefix_outside_the_limit_is_refused_instead_of_staying_silent(ports):
     client = await ports.client(ports.issue(read_prefixes=("billing/",)))
     with pytest.raises(Unauthorized, match=r"may only read .*'billing/'.*--read-prefix"):
-        await following(client.watch("secrets/", via=await ports.serve("http"), since=0))
+        await following(client.watch("secrets/", via=await ports.serve("etcd"), since=0))
 
 
 @pytest.mark.parametrize("kind", KINDS)
