@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
-from repair import files, lineage, server, ssh
+from repair import files, lineage, server, ssh, trex
 from repair.cluster_file import ClusterFile, Voter
 from repair.console import Refusal, RepairError, refuse_unless_confirmed, say, to_do
 from repair.on_server.voter import can_put_back, enabled_voters, put_back
-from repair.plans import Origin, Recovery
+from repair.plans import SALVAGE, Origin, Recovery, Salvage
 
 
 def cancel_recovery() -> None:
     """Give the servers their old files back, start the old voters, and switch directories."""
     if (plan := Recovery.load()) is None:
-        raise RepairError("No recovery is unfinished. If old voters are stopped, start them.")
+        if files.load_plan(SALVAGE, Salvage) is None:
+            raise RepairError("No recovery is unfinished, so there is nothing to cancel.")
+        _start_old_voters(ClusterFile.read())  # recover_majority had only stopped them
+        return
     new, directory = ClusterFile.read(), lineage.previous_directory()
     lineage.confirmed.update(Origin.load().taken_over)
     hosts = sorted({*(each.host for each in new.voters.values()), *plan.old_hosts})
     ours = [host for host in hosts if ssh.is_reachable(host) and _is_ours(host)]
-    if plan.is_running or any(_has_started(new, voter) for voter in _on(new, ours)):
+    is_running = plan.is_running or trex.status().works
+    if is_running or any(_has_started(new, voter) for voter in _on(new, ours)):
         raise RepairError(
             "A voter of the new cluster has started, so it is too late to go back. To finish the "
             f"recovery, run: {plan.command}"
@@ -68,8 +72,8 @@ def _unreachable(new: ClusterFile) -> list[Refusal]:
     return [
         Refusal(
             "missed",
-            f"{voter.host} cannot be reached by ssh, so it cannot get its old files back. Without "
-            "it, you may have to replace its voter, or the old cluster may lack a majority.",
+            f"{voter.host} cannot be reached by ssh, so it cannot get its old files back. Its new "
+            "voter may have started, and the old cluster may have no majority without it.",
         )
         for voter in new.voters.values()
         if not ssh.is_reachable(voter.host)
