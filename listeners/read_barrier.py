@@ -43,6 +43,7 @@ from typing import Final
 import anyio
 import anyio.abc
 
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.quorum import Majority, Tally
 from trex_paxos.core.wire.messages import AcceptedRequest, AcceptedSlot, AskOther, Era
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
@@ -287,6 +288,7 @@ class ReadBarrier:
         seconds.
         """
         connection, wakeup, pause_s = self._conversation(), self._askers[voter], 0.0
+        later_pauses = Doubling(RETRY_S, RETRY_S_MAX)
         try:
             while True:
                 questions = self._open()
@@ -303,10 +305,11 @@ class ReadBarrier:
                     if any(each.spared and voter not in each.spared for each in self._open()):
                         self._spare_nobody()
                     await anyio.sleep(pause_s * random.uniform(0.5, 1))  # noqa: S311 - spreads them
-                    pause_s = min(max(RETRY_S, 2 * pause_s), RETRY_S_MAX)
+                    pause_s = later_pauses.take()
                 else:
                     self._errors.pop(voter, None)
                     pause_s = 0.0
+                    later_pauses.reset()
         finally:
             del self._askers[voter]
             await connection.hang_up()

@@ -1,8 +1,8 @@
-"""Retransmission timeouts and send windows, shared by voters and engines.
+"""Pauses between attempts, and the retransmission timeouts and send windows of voters and engines.
 
 A fixed timer would retransmit into a link that is still busy with the original message. The copies
 would delay the response further, and so make the congestion worse. Instead, both the timeout and
-the window adapt to the measured responses. Times are in ticks.
+the window adapt to the measured responses. Their times are in ticks.
 
 Sources: RFC 6298 (TCP's retransmission timer), RFC 8985 (inferring loss from later responses).
 """
@@ -10,7 +10,7 @@ Sources: RFC 6298 (TCP's retransmission timer), RFC 8985 (inferring loss from la
 from __future__ import annotations
 
 from collections import deque
-from typing import Final
+from typing import Final, Generic, TypeVar
 
 from trex_paxos.core.wire.frames import PEER_UDP_BODY_BYTES_MAX
 
@@ -24,6 +24,34 @@ WINDOW_BYTES_MIN: Final = 64 << 10
 """This much may always be on its way to one receiver."""
 HORIZON_TICKS: Final = 10
 """A window holds what the link has delivered in this time, plus one round trip."""
+
+_Time = TypeVar("_Time", int, float)
+
+
+class Doubling(Generic[_Time]):
+    """A pause or timeout that starts at ``first`` and doubles up to ``longest``, in any unit.
+
+    The caller adds any jitter, because the core has no randomness.
+    """
+
+    def __init__(self, first: _Time, longest: _Time) -> None:
+        self._first: _Time = first
+        self._longest: _Time = longest
+        self.current: _Time = first
+
+    def double(self) -> None:
+        """Double the current length, up to the limit."""
+        self.current = min(2 * self.current, self._longest)
+
+    def take(self) -> _Time:
+        """Return the current length, and double it for the next time."""
+        taken = self.current
+        self.double()
+        return taken
+
+    def reset(self) -> None:
+        """Return to the first length."""
+        self.current = self._first
 
 
 class Backoff:

@@ -15,6 +15,7 @@ from typing import Final
 import anyio
 
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.voters.driver.driver import Driver
 
@@ -37,7 +38,7 @@ class VoterProbe:
         self._cluster = cluster
         self._credentials = credentials
         self._answered = answered
-        self._pause_s = PAUSE_S
+        self._pause = Doubling(PAUSE_S, PAUSE_S_MAX)
 
     async def run(self, unled_s: Callable[[], float], is_relayed: Callable[[], bool]) -> None:
         """Ask, until cancelled. ``unled_s`` is the age of a leader's last heartbeat."""
@@ -45,9 +46,9 @@ class VoterProbe:
         while True:
             await anyio.sleep(max(LOOK_S, UNLED_S - unled_s()))
             if unled_s() < UNLED_S:
-                self._pause_s = PAUSE_S
-            elif anyio.current_time() - asked_s > self._pause_s and is_relayed():
-                self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+                self._pause.reset()
+            elif anyio.current_time() - asked_s > self._pause.current and is_relayed():
+                self._pause.double()
                 await self._ask_all()
                 asked_s = anyio.current_time()
 
@@ -61,5 +62,5 @@ class VoterProbe:
     async def _ask(self, driver: Driver, voter: int) -> None:
         with suppress(TrexError, ConfigError, OSError):  # the voter then counts as silent
             if 0 <= (await driver.status(voter)).quorum_age_ms <= IN_TOUCH_MS:
-                self._pause_s = PAUSE_S
+                self._pause.reset()
                 self._answered(voter)

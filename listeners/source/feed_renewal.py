@@ -14,6 +14,7 @@ from collections.abc import Callable, Coroutine
 from typing import Final, TypeAlias
 
 from trex_paxos.core.access import Holder
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.fanout import FollowerFeed
 from trex_paxos.runtime.net.gate import Gate
@@ -47,7 +48,7 @@ class FeedRenewal:
         self._gate = gate
         self._asked: asyncio.Task[Asked] | None = None
         self._again_s = 0.0
-        self._pause_s = AGAIN_S
+        self._pause = Doubling(AGAIN_S, AGAIN_S_MAX)
         gate.watch(feed.holder, feed.leave)
 
     def current(self, connect: Callable[[], Coroutine[None, None, Asked]]) -> FollowerFeed:
@@ -59,8 +60,7 @@ class FeedRenewal:
             answer, self._asked = self._asked.result(), None
             if isinstance(answer, FollowerFeed):
                 self._replace(answer)
-            self._again_s = time.monotonic() + self._pause_s
-            self._pause_s = min(2 * self._pause_s, AGAIN_S_MAX)
+            self._again_s = time.monotonic() + self._pause.take()
         return self._feed
 
     def _is_due(self) -> bool:
@@ -72,7 +72,8 @@ class FeedRenewal:
     def _replace(self, feed: FollowerFeed) -> None:
         self._gate.forget(self._feed.leave)
         self._feed.leave()
-        self._feed, self._shown, self._pause_s = feed, self._showing, AGAIN_S
+        self._feed, self._shown = feed, self._showing
+        self._pause.reset()
         self._gate.watch(feed.holder, feed.leave)
 
     def close(self) -> None:

@@ -17,6 +17,8 @@ from __future__ import annotations
 
 from typing import Final, Literal
 
+from trex_paxos.core.pacing import Doubling
+
 LOST_S: Final = 2.0
 """Seconds without a multicast from the leader after which multicast counts as lost. A leader sends
 at least ten times a second. In a quiet stream, the pause that the leader announces is added."""
@@ -46,7 +48,7 @@ class ModeSelector:
         self.pause_s = 0.0
         """The pause between the leader's tips in a quiet stream. The caller sets this value."""
         self._is_free = mode == "auto"
-        self._steady_s = STEADY_S
+        self._steady_time = Doubling(STEADY_S, STEADY_S_MAX)
         self._again_s: float | None = None
         """When multicast was last chosen again."""
         self._since_s = self._heard_s = now_s
@@ -101,8 +103,10 @@ class ModeSelector:
             self.unicast = True
             self.why = self._why(now_s, joined=joined)
             if self._again_s is not None:
-                too_soon = now_s - self._again_s < SOON * self._steady_s
-                self._steady_s = min(2 * self._steady_s, STEADY_S_MAX) if too_soon else STEADY_S
+                if now_s - self._again_s < SOON * self._steady_time.current:
+                    self._steady_time.double()
+                else:
+                    self._steady_time.reset()
         elif self.unicast and not lost and (not fed or self._steady):
             self.unicast = False
             self.why = ""
@@ -110,7 +114,7 @@ class ModeSelector:
 
     @property
     def _steady(self) -> bool:
-        return self._heard_s - self._since_s >= self._steady_s
+        return self._heard_s - self._since_s >= self._steady_time.current
 
     def _why(self, now_s: float, *, joined: bool) -> str:
         if not joined:

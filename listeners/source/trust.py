@@ -20,13 +20,14 @@ import math
 import random
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from msgspec.structs import replace
 
 from trex_paxos.core.chain import FixedRun, chain_run
 from trex_paxos.core.cluster import ClusterConfig, address_mark
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.stream.proof import Proof
 from trex_paxos.core.stream.repair_cache import RepairCache
 from trex_paxos.core.stream.token_bucket import TokenBucket
@@ -65,6 +66,11 @@ REPAIR_CACHE_BYTES_MAX: Final = 8 << 20
 """Maximum bytes of values cached for other listeners."""
 
 
+def _first_requests(voters: Iterable[int]) -> dict[int, tuple[float, Doubling[float]]]:
+    """For each voter, when it may be asked for its address mark, and the pause after that."""
+    return {voter: (0.0, Doubling(ASK_AGAIN_S, ASK_AGAIN_S_MAX)) for voter in voters}
+
+
 class Trust:
     """Verifies a listener's input against the voters' public keys from keys.toml and the log.
     ``counters`` counts rejected input as ``dropped_<reason>``."""
@@ -88,7 +94,7 @@ class Trust:
         self.has_asked_for_keys.set()
         self.gate: Final = Gate(credentials)
         """Admits relays and followers of other authorities."""
-        self._ask_again = dict.fromkeys(cluster.voter_ids, (0.0, ASK_AGAIN_S))
+        self._ask_again = _first_requests(cluster.voter_ids)
         """Voter -> when the voter may be asked for its mark again, and how long to wait after
         that.
         """
@@ -118,7 +124,7 @@ class Trust:
         ]
         self.voters = voters
         self._verifier.use(voters.keys(self._credentials.keys.public))
-        self._ask_again |= dict.fromkeys(new, (0.0, ASK_AGAIN_S))
+        self._ask_again |= _first_requests(new)
         for voter in new:  # an added or moved voter: learn its mark before it leads
             self._on_unknown_mark(voter, 0)
 
@@ -131,10 +137,12 @@ class Trust:
     def _on_unknown_mark(self, voter: int, mark: int) -> None:
         """Ask ``voter`` for its address mark (a hash of the voters' addresses), unless the voter
         was asked recently. ``mark`` is the unknown mark that was seen, or 0 for a new voter."""
-        due_s, wait_s = self._ask_again.get(voter, (math.inf, 0.0))
+        if voter not in self._ask_again:
+            return
+        due_s, pause = self._ask_again[voter]
         now_s = time.monotonic()
         if self.ask is not None and now_s >= due_s:
-            self._ask_again[voter] = now_s + wait_s, min(2 * wait_s, ASK_AGAIN_S_MAX)
+            self._ask_again[voter] = now_s + pause.take(), pause
             self.ask(voter, mark)
 
     def has_twin(self, voter: int) -> bool:

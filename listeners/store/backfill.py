@@ -33,6 +33,7 @@ import anyio
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.metadata.encoding import state_chunks
 from trex_paxos.core.metadata.state import EMPTY
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, SnapshotError, decode_snapshot, encode_snapshot
 from trex_paxos.core.wire.messages import (
@@ -265,7 +266,7 @@ class Backfill:
         """Entries from slot ``first`` on. The answer has no entries only if ``first`` is beyond the
         stored slot. If no voter's log reaches back to ``first``, the result is the state in the
         oldest snapshot. A busy voter may still have the slots, so it is asked again first."""
-        pause_s = PAUSE_S
+        pause = Doubling(PAUSE_S, PAUSE_S_MAX)
         offers: dict[int, SnapshotOffer] = {}
         busy: set[int] = set()
         asked = 0
@@ -294,8 +295,7 @@ class Backfill:
                 log_event(_log, logging.INFO, "listener.history.failed", reason)
             self._turn += 1
             if asked >= len(voters):
-                await anyio.sleep(pause_s * random.uniform(0.5, 1))  # noqa: S311 - spreads load
-                pause_s = min(2 * pause_s, PAUSE_S_MAX)
+                await anyio.sleep(pause.take() * random.uniform(0.5, 1))  # noqa: S311 - jitter
 
     async def _on_disk(self, work: Callable[[], _R]) -> _R:
         return await self._writer.stalls.run(self._thread, work)

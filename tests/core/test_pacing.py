@@ -1,8 +1,24 @@
 """The back-off and the window that voters and engines share."""
 
-from trex_paxos.core.pacing import ANSWERS_KEPT, HORIZON_TICKS, WINDOW_BYTES_MIN, Backoff, Window
+from trex_paxos.core.pacing import (
+    ANSWERS_KEPT,
+    HORIZON_TICKS,
+    WINDOW_BYTES_MIN,
+    Backoff,
+    Doubling,
+    Window,
+)
 
 MIB = 1 << 20
+
+
+def test_a_pause_doubles_up_to_its_limit_until_it_is_reset():
+    pause = Doubling(0.5, 3.0)
+    assert [pause.take() for _ in range(5)] == [0.5, 1, 2, 3, 3]
+    pause.reset()
+    assert pause.current == 0.5
+    pause.double()
+    assert pause.current == 1
 
 
 def test_the_wait_doubles_after_a_few_repeats_up_to_its_ceiling():

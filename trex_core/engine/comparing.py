@@ -25,6 +25,7 @@ from trex_paxos.core.engine.messages import Hashes, InstanceId
 from trex_paxos.core.engine.store import Store
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.monitoring.comparison import Disk, VoterComparison
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS, Compared, Era
 
@@ -75,7 +76,7 @@ class Comparing:
             me[:2], replica.hashes, states_count=False, hides_state=True
         )
         self._applied = self._periods = 0
-        self._pause_periods = 1
+        self._pause_periods = Doubling(1, QUIET_PERIODS_MAX)
 
     @property
     def differs_from(self) -> tuple[int, ...]:
@@ -159,14 +160,15 @@ class Comparing:
         self._periods += 1
         # A voter that has missed the finding hashes too, to learn which side it is on.
         if not (self.differs_from or any(marks.differing for _, marks in self._heard.values())):
-            self.hash_slots, self._pause_periods = 0, 1
+            self.hash_slots = 0
+            self._pause_periods.reset()
         else:
             slots = max(CHAIN_CHECK_SLOTS - 1, state_bytes // STATE_BYTES_PER_SLOT)
             self.hash_slots = 1 << slots.bit_length()
             is_hashed = applied in self._replica.hashes.states
-            if is_quiet and not is_hashed and self._periods >= self._pause_periods:
+            if is_quiet and not is_hashed and self._periods >= self._pause_periods.current:
                 self._periods = 0
-                self._pause_periods = min(2 * self._pause_periods, QUIET_PERIODS_MAX)
+                self._pause_periods.double()
                 self.hash_state()
         return Hashes(comparison.fingerprints(), comparison.compared(), self._store.marks)
 

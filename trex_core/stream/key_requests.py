@@ -17,6 +17,7 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.wire.keys import Key, KeyRing
 
 HEARD_S: Final = 2.5
@@ -46,7 +47,7 @@ class KeyRequests:
         self._draw = draw
         self._heard_s = -math.inf
         self._not_before_s = -math.inf
-        self._pause_s = PAUSE_S
+        self._pause = Doubling(PAUSE_S, PAUSE_S_MAX)
 
     def hears_leader(self, now_s: float) -> bool:
         """True if a heartbeat of the leader could be decrypted lately."""
@@ -69,10 +70,10 @@ class KeyRequests:
         if lacks_key:
             self.want(now_s, spread_s)
         else:
-            self.due_s, self._pause_s = None, PAUSE_S
+            self.due_s = None
+            self._pause.reset()
 
     def asked(self, now_s: float, *, has_failed: bool) -> None:
         """Note the end of a request. A request that has failed is repeated."""
-        self._not_before_s = now_s + self._pause_s * (0.5 + self._draw())
-        self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+        self._not_before_s = now_s + self._pause.take() * (0.5 + self._draw())
         self.due_s = self._not_before_s if has_failed else None

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot
 
 LEADER_TIP_MS: Final = 80
@@ -48,6 +49,7 @@ class TipSchedule:
     def __init__(self) -> None:
         self.due_ms = 0
         """When the next tip is due."""
+        self._pauses = Doubling(0, 0)
         self.pause_ms = 0
         """The current pause between two tips for all listeners; 0 while the stream is not quiet."""
         self._last_ms = 0
@@ -79,12 +81,11 @@ class TipSchedule:
             return True
         # Without a leader, only the other voters show that the stream still arrives.
         if standing != self._told or standing.leader == NO_BALLOT:
-            self.pause_ms = interval_ms
-        elif now_ms >= self._for_all_ms:
             longest_ms = LEADER_PAUSE_MS_MAX if standing.is_leading else FOLLOWER_PAUSE_MS_MAX
-            self.pause_ms = min(2 * self.pause_ms, longest_ms)
-        else:
+            self._pauses = Doubling(interval_ms, longest_ms)
+        elif now_ms < self._for_all_ms:
             self.due_ms = min(self.due_ms, self._for_all_ms)
             return False
+        self.pause_ms = self._pauses.take()
         self._told, self._for_all_ms = standing, now_ms + self.pause_ms
         return True

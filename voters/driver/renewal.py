@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from trex_paxos.core.cluster import VoterEntry
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.driver.connection import _Link, _LinkLost
@@ -60,9 +61,9 @@ class Renewal:
                 unused.close()
 
     async def _connect_again(self, ready: Callable[[], None]) -> None:
-        pause_s = LOOK_S
+        pause = Doubling(LOOK_S, LOOK_S_MAX)
         while self._successor is None:
-            await sleep_about(pause_s)
+            await sleep_about(pause.current)
             look_at(self._credentials)
             is_renewed = self._credentials.holder != self._shown
             if not (is_renewed or self._is_relayed):
@@ -71,5 +72,5 @@ class Renewal:
                 self._successor, _ = await self._greet(self._place)
             except _LinkLost:  # the old connection goes on, and reports its end to the tools
                 self._credentials.still_shown = self._shown if is_renewed else None
-            pause_s = min(2 * pause_s, LOOK_S_MAX)
+            pause.double()
         ready()

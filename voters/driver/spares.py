@@ -19,6 +19,7 @@ import anyio
 from anyio.abc import TaskGroup
 
 from trex_paxos.core.cluster import VoterEntry
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.progress import Outflow
 from trex_paxos.runtime.net.reachability import is_cut_off
@@ -70,7 +71,7 @@ class Spares:
         self._jittered = jittered
         self._links: dict[VoterEntry, _Link] = {}
         self._openings: dict[VoterEntry, _Opening] = {}
-        self._refused: dict[VoterEntry, tuple[float, float]] = {}
+        self._refused: dict[VoterEntry, tuple[Doubling[float], float]] = {}
         """For each voter that has refused the last spare: the pause, and when it ends."""
         self._tend_at = 0.0
 
@@ -176,7 +177,7 @@ class Spares:
 
     def open(self, place: VoterEntry) -> None:
         """Begin to open a spare for ``place``, unless there is one or the voter wants none."""
-        _, again_at = self._refused.get(place, (0.0, 0.0))
+        _, again_at = self._refused.get(place, (None, 0.0))
         if not self.has(place) and place not in self._openings and loop_time() >= again_at:
             self._openings[place] = _Opening()
             self.group.start_soon(self._open, place)
@@ -208,10 +209,10 @@ class Spares:
     def _note_end(self, place: VoterEntry, *, is_refused: bool) -> None:
         """Back off from a voter that refuses spares. A full voter greets a spare and closes it
         later, so a greeting does not reset the pause. Only an end without a refusal does."""
-        pause_s, _ = self._refused.pop(place, (TEND_S, 0.0))
+        pause, _ = self._refused.pop(place, (Doubling(TEND_S, REFUSED_S_MAX), 0.0))
         if is_refused:
-            pause_s = min(2 * pause_s, REFUSED_S_MAX)
-            self._refused[place] = pause_s, loop_time() + self._jittered(pause_s)
+            pause.double()
+            self._refused[place] = pause, loop_time() + self._jittered(pause.current)
 
 
 def _is_stuck(link: _Link) -> bool:

@@ -20,6 +20,7 @@ from typing import Final
 from trex_paxos.core.access import Holder, voter_of, why_not_voter
 from trex_paxos.core.addresses import is_address
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Identity, encode_body
 from trex_paxos.core.wire.messages import RelayOpen
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
@@ -287,7 +288,7 @@ class PeerLink(asyncio.Protocol):
     async def run(self) -> None:
         """Keep the link connected until cancelled."""
         loop = asyncio.get_running_loop()
-        backoff_s = BACKOFF_S_MIN
+        backoff = Doubling(BACKOFF_S_MIN, BACKOFF_S_MAX)
         was_there = False
         while True:
             self._poked.clear()
@@ -300,7 +301,7 @@ class PeerLink(asyncio.Protocol):
                     await self._lost.wait()
                     was_there = True
                     if loop.time() - since_s > BACKOFF_S_MAX:
-                        backoff_s = BACKOFF_S_MIN
+                        backoff.reset()
                         self._poked.set()  # reconnect at once, to see if the peer has ended
                     break
                 refused.append(self._refused)
@@ -311,9 +312,8 @@ class PeerLink(asyncio.Protocol):
                     was_there = False
                     self._ended()
             with suppress(TimeoutError):
-                async with time_limit(backoff_s):
+                async with time_limit(backoff.take()):
                     await self._poked.wait()
-            backoff_s = min(BACKOFF_S_MAX, 2 * backoff_s)
 
     async def _connect(self, place: Address) -> bool:
         """Try to connect to each address of ``place``. Returns True if the peer is there."""

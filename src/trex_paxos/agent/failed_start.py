@@ -26,6 +26,7 @@ from trex_paxos.agent.parts import RETRY_INTERVAL_S, FindCluster
 from trex_paxos.agent.reading import guess_name
 from trex_paxos.agent.settings import Settings
 from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.runtime.durable import write_whole
 from trex_paxos.runtime.files import read_regular
 
@@ -55,15 +56,14 @@ class ListenerAlarm:
     def forget(self) -> None:
         """The listener has started. Its own reports end the alarm."""
         self._told: tuple[ClusterConfig, Path] | None = None
-        self._pause_s = RETRY_INTERVAL_S
+        self._pause = Doubling(RETRY_INTERVAL_S, PAUSE_S_MAX)
         self._next_s = 0.0
 
     async def report(self, cluster: ClusterConfig, credentials: Path) -> None:
         """Report a failed start, unless the last report is too recent."""
         if anyio.current_time() >= self._next_s:
             self._told = cluster, credentials
-            self._next_s = anyio.current_time() + self._pause_s
-            self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+            self._next_s = anyio.current_time() + self._pause.take()
             await self._send(leaving=False)
 
     async def end(self) -> None:

@@ -21,6 +21,7 @@ from typing import Final, Self
 from trex_paxos.core.addresses import split_port, why_no_host, with_port
 from trex_paxos.core.engine.messages import MESSAGE_BYTES_MAX
 from trex_paxos.core.engine.records import voter_ids
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.engine.connection import GREETING_S, Connection
 from trex_paxos.engine.network import Mailbox, ManagedNetwork
 from trex_paxos.engine.shared_key import certificates, contexts
@@ -106,7 +107,7 @@ class TcpNetwork(ManagedNetwork):
         """The oldest first."""
         self._links: dict[int, dict[int | None, Connection]] = {}
         """The connections that each voter's messages take, by their incarnation. Never empty."""
-        self._failures: dict[int, tuple[str, float, float]] = {}
+        self._failures: dict[int, tuple[str, Doubling[float], float]] = {}
         """By voter: why dialling has failed, the pause after that, and the pause's end."""
         self._entered = 0
 
@@ -195,14 +196,14 @@ class TcpNetwork(ManagedNetwork):
         if voter not in self._addresses:
             raise ConnectionError(f"The address of voter {voter} is unknown. Call set_address")
         now_s = asyncio.get_running_loop().time
-        reason, pause_s, until_s = self._failures.get(voter, ("", 0.0, -math.inf))
+        no_failure = "", Doubling(REDIAL_S_MIN, REDIAL_S_MAX), -math.inf
+        reason, pause, until_s = self._failures.get(voter, no_failure)
         if now_s() >= until_s:
             host, port = self._addresses[voter]
             if not (cause := await self._connect(voter, host, port)) or voter in self._links:
                 return
             reason = f"Voter {voter} is unreachable at {with_port(host, port)}: {cause}"
-            pause_s = min(max(2 * pause_s, REDIAL_S_MIN), REDIAL_S_MAX)
-            self._failures[voter] = reason, pause_s, now_s() + pause_s
+            self._failures[voter] = reason, pause, now_s() + pause.take()
         raise ConnectionError(reason)
 
     async def _connect(self, voter: int, host: str, port: int) -> str:

@@ -19,6 +19,7 @@ import anyio
 
 from trex_paxos.core.metadata.commands import Change, Member
 from trex_paxos.core.monitoring.problems import Undone
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.stream.listener_faults import Fault
 from trex_paxos.render.commands import OUTPUT_ENDS
 from trex_paxos.render.empty_rings import EmptyRings
@@ -94,7 +95,7 @@ class Renderer:
         self._troubles: dict[str, str] = {}
         self._has_tried = self._had_facts = False
         self._turns = target.turns
-        self._retry_s = RETRY_S_MIN
+        self._retry = Doubling(RETRY_S_MIN, RETRY_S_MAX)
         self._successes = self._failures = 0
         """How many turns have succeeded in all, and how many have failed in a row."""
         self._is_ring_idle = self._is_template_refused = False
@@ -358,11 +359,10 @@ class Renderer:
             is_futile = self.empty_rings and not self._has_fallen_back and not self._target.is_owed
             if is_futile:
                 return
-            self._next_s = min(self._next_s, anyio.current_time() + self._retry_s)
-            self._retry_s = min(2 * self._retry_s, RETRY_S_MAX)
+            self._next_s = min(self._next_s, anyio.current_time() + self._retry.take())
             self._woken.set()
         else:
-            self._retry_s = RETRY_S_MIN
+            self._retry.reset()
             if self._has_tried:
                 self._successes, self._failures = self._successes + 1, 0
 

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.pacing import Doubling
 
 AGAIN_S_MIN: Final = 0.5
 AGAIN_S_MAX: Final = 10.0
@@ -26,14 +27,13 @@ class OptionalPart:
 
     async def keep_running(self, run: Callable[[], Awaitable[None]]) -> None:
         """Call ``run`` again after each failure, until ``run`` returns."""
-        again_s = AGAIN_S_MIN
+        pause = Doubling(AGAIN_S_MIN, AGAIN_S_MAX)
         while True:
             try:
                 return await run()
             except Exception as error:  # noqa: BLE001 - a damaged library may raise anything
                 self.log_failure(error)
-            await asyncio.sleep(again_s)
-            again_s = min(AGAIN_S_MAX, 2 * again_s)
+            await asyncio.sleep(pause.take())
             importlib.invalidate_caches()  # a missing library may have been installed
 
     def log_failure(self, error: Exception) -> None:

@@ -36,6 +36,7 @@ import anyio
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.credentials import ExpiredError, NotIssuedError, NotYetValidError
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.files import drop_output
@@ -187,7 +188,7 @@ async def _serve(
         loop.add_signal_handler(number, stopping, number)
     wait_s = start_wait_s(os.getppid(), os.environ)
     until_s: dict[Missing, float] = {}
-    pause_s, next_log_s, logged = AGAIN_S_MIN, 0.0, ""
+    pause, next_log_s, logged = Doubling(AGAIN_S_MIN, AGAIN_S_MAX), 0.0, ""
     while not stop.is_set():
         attempt = anyio.CancelScope()
         with attempt:
@@ -208,7 +209,7 @@ async def _serve(
                     raise
                 why, left_s = f"{cause}{wanted.otherwise}", until_s[wanted] - now_s
             if why != logged or now_s >= next_log_s:
-                logged, next_log_s = why, now_s + 4 * pause_s
+                logged, next_log_s = why, now_s + 4 * pause.current
                 details = {
                     "why": why,
                     "advice": f"No action is needed if {wanted.unless}: startup will be retried",
@@ -216,8 +217,7 @@ async def _serve(
                 }
                 log_event(logger, logging.WARNING, f"{part}.start.waits", {**fields, **details})
                 notify(f"STATUS=waiting to start: {' '.join(why.split())}")
-            await asyncio.sleep(min(pause_s, left_s))
-            pause_s = min(AGAIN_S_MAX, 2 * pause_s)
+            await asyncio.sleep(min(pause.take(), left_s))
 
 
 def only(error: BaseException) -> BaseException:

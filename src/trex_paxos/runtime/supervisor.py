@@ -25,6 +25,7 @@ from typing import Final
 
 import anyio
 
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.runtime.aio.forks import keep_from_children, pass_to_children
 from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.executable import NoInterpreterError, python_executable
@@ -99,7 +100,7 @@ class Supervisor:
         """Run the child until cancelled, and try again whenever the child exits or cannot be
         started. ``newest`` gives further arguments at each start. In a program that has no Python
         interpreter, this only logs an error and waits."""
-        restart_s = RESTART_S_MIN
+        pause = Doubling(RESTART_S_MIN, RESTART_S_MAX)
         loop = asyncio.get_running_loop()
         pass_to_children(self._fds)
         while True:
@@ -116,10 +117,9 @@ class Supervisor:
                 ending = {"code": await self._wait_for_exit(child)}
             self.is_down = True
             if loop.time() - started_s > RESTART_S_MAX:
-                restart_s = RESTART_S_MIN
-            self._log(logging.WARNING, "ended", **ending, again_s=restart_s)
-            await asyncio.sleep(restart_s)
-            restart_s = min(RESTART_S_MAX, 2 * restart_s)
+                pause.reset()
+            self._log(logging.WARNING, "ended", **ending, again_s=pause.current)
+            await asyncio.sleep(pause.take())
 
     async def _start(self, more_arguments: Sequence[str]) -> asyncio.subprocess.Process:
         python = python_executable()

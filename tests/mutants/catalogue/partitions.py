@@ -453,8 +453,8 @@ MUTANTS = (
         "partitions-8-same-rest",
         "the rests of a worker that keeps failing grow",
         FAILURES,
-        "min(2 * self._rest_s, REST_S_MAX)",
-        "REST_S_MIN",
+        "self._rest.take()",
+        "self._rest.current",
         f"{OF_RULES}a_share_returns_by_steps_after_rests_that_grow",
     ),
     one(

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from trex_paxos.core.metadata.commands import Member, MemberJoin, Reason
 from trex_paxos.core.metadata.nodes.status import why_taken
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.request_errors import Fenced, OutcomeUnknown, Rejected, TrexError, Unauthorized
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.voters import do, when
@@ -78,23 +79,23 @@ class Registrar:
     async def run(self) -> None:
         """Keep the member in the cluster until the member is removed. Raises if the first join
         fails."""
-        pause_s = PAUSE_S_MIN
+        pauses = Doubling(PAUSE_S_MIN, OUTAGE_S_MAX)
         while True:
             try:
                 loss, is_final = await self._be_member()
             except TrexError as error:
                 is_race = isinstance(error, _Overtaken)
-                if not self.has_joined.is_set() and (not is_race or pause_s >= PAUSE_S_MAX):
+                if not self.has_joined.is_set() and (not is_race or pauses.current >= PAUSE_S_MAX):
                     if not await self._outlasts_crowd(error):
                         raise
                     continue  # the call has already waited for its whole deadline
                 if not is_race and type(error) is not type(self.registration.error):
                     self._report("client.member.waiting", error)
                 is_refused = not is_race and isinstance(error, Rejected | Unauthorized)
-                await pause(REFUSED_S if is_refused else pause_s)
-                pause_s = min(2 * pause_s, OUTAGE_S_MAX)
+                await pause(REFUSED_S if is_refused else pauses.current)
+                pauses.double()
                 continue
-            pause_s = PAUSE_S_MIN
+            pauses.reset()
             if self._keeper.is_closed:
                 loss = f"the client was closed while it was keeping member {self._id!r}"
             self.registration.losses += 1
@@ -136,12 +137,12 @@ class Registrar:
     async def _after_join(self, held: HeldLease) -> None:
         """Call ``on_joined``. After a failure, call again while the member is joining, since the
         callback is that member's way to get ranges."""
-        note, pause_s = FailureNote(self._client, self._id, held.id), PAUSE_S_MAX
+        note = FailureNote(self._client, self._id, held.id)
+        pauses = Doubling(PAUSE_S_MAX, AGAIN_S_MAX)
         failure = self.registration.failure = await call_back(self._on_joined, self.registration)
         while failure is not None and self._is_joining:
             await note.write(error_text(failure))
-            await pause(pause_s)
-            pause_s = min(2 * pause_s, AGAIN_S_MAX)
+            await pause(pauses.take())
             failure = self.registration.failure = await call_back(
                 self._on_joined, self.registration
             )
@@ -222,14 +223,15 @@ class Registrar:
         """Wait until the member, last written in the slot ``version``, is no longer on the lease
         ``held``. Returns the reason, and True if the member was removed and so must not join again.
         Returns None if the lease is lost."""
-        client, pause_s = self._client, PAUSE_S_MAX
+        client, pauses = self._client, Doubling(PAUSE_S_MAX, OUTAGE_S_MAX)
         while not held.lost.is_set():
             try:
                 await client.driver.changed("member", self._id, version, math.inf)
                 found = await client.member(self._id)
                 if found is not None and found.lease == held.id:
                     self._remember(found)
-                    version, pause_s = found.updated_slot, PAUSE_S_MAX
+                    version = found.updated_slot
+                    pauses.reset()
                 elif await client.lease_info(held.id) is None:
                     self._keeper.lose(held)
                 elif found is not None:
@@ -237,8 +239,7 @@ class Registrar:
                 else:
                     return f"member {self._id!r} was removed, so it does not join again", True
             except TrexError:
-                await pause(pause_s)
-                pause_s = min(2 * pause_s, OUTAGE_S_MAX)
+                await pause(pauses.take())
         return None
 
     async def leave(self, deadline_s: float) -> None:

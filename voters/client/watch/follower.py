@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, NoReturn
 from trex_paxos.core.access import cut, why_unreadable
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import prefix_end
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.request_errors import Unauthorized, Unavailable
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.aio.time_limits import time_limit
@@ -101,7 +102,7 @@ class PortFollower:
         :class:`ConfigError` if no address is of any use."""
         question, now_s = self._question, asyncio.get_running_loop().time
         addresses, patience_s = question.addresses, question.deadline_s
-        until_s, pause_s = now_s() + patience_s, PAUSE_S_MIN
+        until_s, pause = now_s() + patience_s, Doubling(PAUSE_S_MIN, PAUSE_S_MAX)
         failures: dict[PortAddress, Exception] = {}
         order = deque(addresses)
         for turn in itertools.count(1):
@@ -120,7 +121,8 @@ class PortFollower:
             if self._has_worked(failure, now_s()):
                 fields: dict[str, object] = {"via": address.text, "why": str(failure)}
                 log_event(LOG, logging.INFO, "client.watch.interrupted", fields)
-                patience_s, pause_s, failures = question.outage_s, PAUSE_S_MIN, {}
+                patience_s, failures = question.outage_s, {}
+                pause.reset()
                 until_s = now_s() + patience_s
                 continue
             failures[address] = failure
@@ -136,8 +138,7 @@ class PortFollower:
                     )
                 if turn % len(addresses) == 0:
                     spread = random.uniform(0.5, 1)  # noqa: S311 - all watches return at once
-                    await asyncio.sleep(min(pause_s * spread, until_s - now_s()))
-                    pause_s = min(2 * pause_s, PAUSE_S_MAX)
+                    await asyncio.sleep(min(pause.take() * spread, until_s - now_s()))
         raise AssertionError("there is always a next address")
 
     def _has_worked(self, failure: Exception, now_s: float) -> bool:

@@ -9,6 +9,8 @@ from __future__ import annotations
 import math
 from typing import Final, NamedTuple
 
+from trex_paxos.core.pacing import Doubling
+
 PAUSE_S_MIN: Final = 0.1
 """The pause before a function that has failed is called again. Each further pause is twice as
 long."""
@@ -88,7 +90,7 @@ class Pace:
 
     def __init__(self) -> None:
         self.limit: int | None = None
-        self._rest_s = 0.0
+        self._rest = Doubling(REST_S_MIN, REST_S_MAX)
         self._is_resting = False
         self._gave_up_s = -math.inf
         self._step_at_s = 0.0
@@ -103,9 +105,9 @@ class Pace:
         ``kept`` partitions that it still has, for a rest that doubles if this happens again
         soon."""
         if not self._is_resting:  # partitions that fail together lengthen the rest only once
-            is_repeated = now_s - self._gave_up_s < FORGET_S
-            self._rest_s = min(2 * self._rest_s, REST_S_MAX) if is_repeated else REST_S_MIN
-            self._is_resting, self._step_at_s = True, now_s + self._rest_s
+            if now_s - self._gave_up_s >= FORGET_S:
+                self._rest.reset()
+            self._is_resting, self._step_at_s = True, now_s + self._rest.take()
         self.limit, self._gave_up_s = kept, now_s
 
     def step(self, kept: int, working: int, now_s: float) -> None:

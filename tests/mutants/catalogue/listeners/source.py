@@ -26,8 +26,8 @@ MUTANTS = (
         "way-flaps",
         "multicast that was lost again too soon must arrive for longer before it is used",
         MODE,
-        "min(2 * self._steady_s, STEADY_S_MAX) if too_soon else STEADY_S",
-        "STEADY_S",
+        "self._steady_time.double()",
+        "self._steady_time.reset()",
         "listeners/source/test_mode.py::test_multicast_that_comes_and_goes_makes_nobody_flap",
     ),
     one(
