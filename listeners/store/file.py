@@ -715,7 +715,7 @@ def _make(path: Path, cluster_id: bytes, name: str) -> None:
         connection.execute("CHECKPOINT")
     draft.chmod(0o600)
     move_whole(draft, path)
-    shutil.rmtree(folder)
+    folder.rmdir()
 
 
 def finish_copy(path: Path, original: Path) -> int:
