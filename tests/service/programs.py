@@ -195,7 +195,7 @@ class Program:
         self.shapes = [self._held(3) for _ in range(self.chance.randint(1, 2))]
         lines = [f"IS_WIDE = {is_wide}", "class Shop:"]
         lines += ["    state_form = 'objects'"] * as_objects
-        lines += ["    not_state = ('HOOKS', 'SHARED', 'known')"] * is_wide
+        lines += ["    not_state = ('HOOKS', 'SHARED', 'known')"]
         is_annotated = not as_objects or self._maybe()
         for at, shape in enumerate(self.shapes):
             text = shape.text if shape.first else f"{shape.text} | None"

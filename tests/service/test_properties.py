@@ -6,6 +6,7 @@ import subprocess
 import sys
 from contextlib import suppress
 from random import Random
+from unittest.mock import patch
 
 import pytest
 from hypothesis import HealthCheck, Phase, given, note, settings
@@ -19,6 +20,7 @@ from trex_paxos.core.metadata.calls import Returned
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import ServiceError
 from trex_paxos.service.snapshots import state, typed
+from trex_paxos.service.snapshots.losses import Losses, StateLossError
 
 pytestmark = pytest.mark.compatibility
 
@@ -129,11 +131,14 @@ def check_live_state(seed, written):
     before = repr(seen(live.machine.instance, True))
     try:
         snapshot = live.snapshot()
+    except StateLossError:
+        # The loss is real: without the check, a new process gets a different state.
+        with patch.object(Losses, "check"):
+            written.append((seed, live.snapshot(), before, True))
     except StateUnwritable:
         assert has_wrong_hook(live.machine.instance), seed
     else:
-        is_warned = any("would lose" in text for text in live.machine.notices.texts)
-        written.append((seed, snapshot, before, is_warned))
+        written.append((seed, snapshot, before, False))
     assert repr(seen(live.machine.instance, True)) == before, seed
 
 
@@ -222,7 +227,7 @@ def test_at_level_7_only_a_wrong_hook_is_refused_and_the_rest_comes_back_exactly
 
 
 @sizes(25, 1000)
-def test_a_snapshot_never_changes_the_live_state_and_a_new_process_gets_it_or_a_warning(count):
+def test_a_snapshot_never_changes_the_live_state_and_a_new_process_gets_it_unless_it_fails(count):
     written = []
     for_seeds(check_live_state, count, written)
     answer = subprocess.check_output(
@@ -230,8 +235,8 @@ def test_a_snapshot_never_changes_the_live_state_and_a_new_process_gets_it_or_a_
         input=pickle.dumps([each[:2] for each in written]),
         env=os.environ | {"PYTHONHASHSEED": "random"},
     )
-    for (seed, _, live, is_warned), back in zip(written, pickle.loads(answer), strict=True):
-        assert (back != live) == is_warned, seed
+    for (seed, _, live, is_refused), back in zip(written, pickle.loads(answer), strict=True):
+        assert (back != live) == is_refused, seed
     assert {each[-1] for each in written} == {False, True}
 
 

@@ -32,9 +32,12 @@ HOOKS = {}
 
 
 class Hooked:
+    def __init__(self):
+        self.value = 1
+
     def __getstate__(self):
         HOOKS.get("write", int)()
-        return {"value": 1, **vars(self)}
+        return vars(self)
 
     def __setstate__(self, state):
         HOOKS.get("read", int)()

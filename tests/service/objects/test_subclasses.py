@@ -86,7 +86,8 @@ def test_a_generator_of_random_numbers_keeps_them_from_level_8_on():
     dice = noted(Dice(5))
     back = back_again(dice, level=8)
     assert (back.note, back.random()) == (["kept"], dice.random())
-    assert b"$attributes" not in holding(dice, level=7).snapshot()
+    with pytest.raises(StateUnwritable, match=r"would lose or change Dice\.note"):
+        holding(dice, level=7).snapshot()
 
 
 def test_an_event_keeps_an_attribute_that_it_was_given():
