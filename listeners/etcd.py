@@ -10,7 +10,8 @@ import sys
 
 if __name__ == "__main__":
     gc.disable()  # nothing that is imported is garbage
-    from trex_paxos.etcd.process import main
+    from trex_paxos.add_ons import load_add_on
 
+    main = load_add_on("etcd.process").main
     gc.enable()
     sys.exit(main())

@@ -11,10 +11,11 @@ import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from time import monotonic
-from typing import ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 
 import msgspec
 
+from trex_paxos.add_ons import AddOnModule
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.members.routing import Pick
 from trex_paxos.core.metadata.owners import Owner
@@ -26,8 +27,13 @@ from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.listeners.view import ListenerView, RingsByName, known_ring
-from trex_paxos.partitions.core.view import Route, route_of, why_no_route
 from trex_paxos.runtime.attributes import replaceable_property
+
+if TYPE_CHECKING:
+    from trex_paxos.partitions.core import view as groups
+    from trex_paxos.partitions.core.view import Route
+else:
+    groups = AddOnModule("partitions.core.view")
 
 FROZEN_MS: Final = 5000
 """A listener that no longer follows the cluster refuses reads once its state is this old. The last
@@ -412,9 +418,9 @@ class MemoryReads(ABC):
         for an unknown group or name.
         """
         view = self._confirmed_view()
-        found = route_of(view.state.config, group, key)
+        found = groups.route_of(view.state.config, group, key)
         if found is None:
-            why = why_no_route(view.state.config, group, key)
+            why = groups.why_no_route(view.state.config, group, key)
             raise NoPartitionError(f"as of slot {view.applied}, {why}")
         return found
 

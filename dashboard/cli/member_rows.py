@@ -8,7 +8,7 @@ from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.marks import marks_of, own_attributes
 from trex_paxos.dashboard.fmt import age, one_line
-from trex_paxos.node.health.ring_words import status_cells
+from trex_paxos.dashboard.health.judge.ring_words import status_cells
 from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.txnfile import member_fields
 

@@ -36,6 +36,7 @@ import msgspec
 from rich.console import Console
 from rich.markup import escape
 
+from trex_paxos.add_ons import AddOnModule, has_add_on
 from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.core.credentials import FOLDER
@@ -49,10 +50,14 @@ from trex_paxos.listeners.listener import SOCKET_FILE
 from trex_paxos.listeners.reads import ListenerStatus
 from trex_paxos.listeners.sql.queries import QueryResult, SqlError
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
-from trex_paxos.node.demo.store import NODES, VICTIM, DemoStore
 from trex_paxos.runtime.cluster_file import ADMIN
 from trex_paxos.runtime.portable import SOCKET_PATH_BYTES_MAX
 from trex_paxos.voters.client import Client, OutcomeUnknown, TrexError, Unavailable, connect
+
+if TYPE_CHECKING:
+    from trex_paxos.node.demo import store as nodes
+else:
+    nodes = AddOnModule("node.demo.store")
 
 if TYPE_CHECKING:
     from trex_paxos.dashboard.tui.feed import Feed
@@ -194,7 +199,7 @@ def demo_on_screen(
                     "trex_paxos.dashboard.cli",
                     "demo",
                     "--keep",
-                    "--store",
+                    *(("--store",) if has_add_on("node") else ()),
                     "--dir",
                     place,
                 ),
@@ -343,7 +348,7 @@ class _Scenario:
         self._cluster = LocalCluster(directory, voters, name="demo")
         self._is_watched = bool(os.environ.get(WATCHED))
         self._shown_s = SHOWN_S if self._is_watched else 0.0
-        self._store = DemoStore(self._cluster, NODE_LEASE_MS, START_S) if store else None
+        self._store = nodes.DemoStore(self._cluster, NODE_LEASE_MS, START_S) if store else None
         self._acknowledged: dict[str, int] = {}
         """The slot of each acknowledged write. No key is written twice, so none can hide a loss."""
         self._slot = 0
@@ -492,19 +497,21 @@ class _Scenario:
         if (victim, "lease expired") not in [row[1:] for row in rows]:
             raise DemoFailedError(f"The history does not show that the lease of {victim} expired.")
 
-    async def _lose_node(self, client: Client, store: DemoStore) -> None:
+    async def _lose_node(self, client: Client, store: nodes.DemoStore) -> None:
         self._print_title("7. Add-on: a data store's node keeps its key ranges while it is down.")
         store.kill()
-        self._print_harm(f"Killed {VICTIM}, one of {len(NODES)} storage nodes.")
-        self._live.update(f"Waiting for the lease of {VICTIM} to expire")
+        self._print_harm(f"Killed {nodes.VICTIM}, one of {len(nodes.NODES)} storage nodes.")
+        self._live.update(f"Waiting for the lease of {nodes.VICTIM} to expire")
         await store.wait_down(client)
-        self._print_success(f"Its lease expired, and {VICTIM} is marked as down.")
+        self._print_success(f"Its lease expired, and {nodes.VICTIM} is marked as down.")
         await anyio.sleep(self._shown_s)
-        self._live.update(f"Restarting {VICTIM}")
+        self._live.update(f"Restarting {nodes.VICTIM}")
         await store.bring_back(client, copy_s=self._shown_s)
         if not store.has_same_owners:
-            raise DemoFailedError(f"A key range changed its owners while {VICTIM} was down.")
-        self._print_success(f"{VICTIM} restarted and caught up. No key range changed its owners.")
+            raise DemoFailedError(f"A key range changed its owners while {nodes.VICTIM} was down.")
+        self._print_success(
+            f"{nodes.VICTIM} restarted and caught up. No key range changed its owners."
+        )
 
     # --- steps of the scenes ----------------------------------------------------------------
 
@@ -606,9 +613,11 @@ class _Scenario:
         if waited.cancelled_caught:
             raise DemoFailedError(f"voter {voter} has not caught up in {START_S:g} s: {seen}")
 
-    async def _repeat_return(self, client: Client, store: DemoStore) -> None:
+    async def _repeat_return(self, client: Client, store: nodes.DemoStore) -> None:
         """Let the node go down and return for ever, so that the user sees a return at any time."""
-        self._print_success(f"{VICTIM} will now stop and restart repeatedly. Press 3 to watch.")
+        self._print_success(
+            f"{nodes.VICTIM} will now stop and restart repeatedly. Press 3 to watch."
+        )
         try:
             while True:
                 await anyio.sleep(SHOWN_S)
@@ -618,7 +627,7 @@ class _Scenario:
                 await store.bring_back(client, copy_s=SHOWN_S)
         except (TrexError, TimeoutError, ChildProcessError) as error:
             # The user may be stopping processes to see what happens, so the rest keep running.
-            self._print_harm(f"No longer restarting {VICTIM}: {escape(str(error))}")
+            self._print_harm(f"No longer restarting {nodes.VICTIM}: {escape(str(error))}")
 
     async def _check_copy(self, listener: str) -> None:
         """Fail unless ``listener`` has every slot, and exactly the acknowledged writes."""

@@ -51,9 +51,8 @@ from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, KV_COMMAND_BYTES_MAX
 from trex_paxos.dashboard.fmt import not_text, plural
 from trex_paxos.dashboard.importers.common import KEYS as IMPORTS_PREFIX
+from trex_paxos.dashboard.keyfiles import group_keys
 from trex_paxos.dashboard.keyfiles.formats import listed, quoted, toml_entry
-from trex_paxos.partitions.client import group_keys
-from trex_paxos.partitions.core.view import groups_among
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import (
     Client,
@@ -139,7 +138,7 @@ def is_exported(key: str, prefix: str) -> bool:
 def exported(entries: Iterable[ConfigEntry], prefix: str) -> list[ConfigEntry]:
     """The ``entries`` that an export includes. All ``entries`` must be below ``prefix``."""
     included = [each for each in entries if is_exported(each.key, prefix)]
-    groups = groups_among(included)
+    groups = group_keys.groups_among(included)
     return [each for each in included if not group_keys.is_live(each.key, groups)]
 
 
@@ -249,7 +248,9 @@ async def plan(
             raise ConfigError(f"Nothing was removed, because {wrong}")
         return planned
     named = group_keys.named_by(edit.key for edit in planned if edit.value is None)
-    groups = groups_among(await group_keys.readable(client, (keys.group for keys in named)))
+    groups = group_keys.groups_among(
+        await group_keys.readable(client, (keys.group for keys in named))
+    )
     return tuple(
         edit
         for edit in planned
@@ -281,7 +282,7 @@ async def _harm_to_groups(client: Client, planned: Sequence[Edit]) -> str:
     keys = [edit.key for edit in planned]
     named = group_keys.named_by(keys)
     stored = await group_keys.readable(client, (each.group for each in named))
-    groups = groups_among((*stored, *written))
+    groups = group_keys.groups_among((*stored, *written))
     put = (edit.key for edit in planned if edit.value is not None)
     if live := [key for key in put if group_keys.is_live(key, groups)]:
         return (

@@ -13,7 +13,7 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 from pathlib import Path
 from time import monotonic
-from typing import ClassVar, Final, TypeAlias
+from typing import TYPE_CHECKING, ClassVar, Final, TypeAlias
 
 from textual import events
 from textual.app import App, ComposeResult, SystemCommand
@@ -23,6 +23,7 @@ from textual.screen import Screen
 from textual.widgets import ContentSwitcher, Static
 from textual.worker import Worker, WorkerCancelled, WorkerFailed, WorkerState
 
+from trex_paxos.add_ons import AddOnModule, has_add_on
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.dashboard.fmt import visible
@@ -53,9 +54,14 @@ from trex_paxos.dashboard.tui.widgets.header import (
     verdict_picture,
 )
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
-from trex_paxos.partitions.tui.group_watch import GroupWatch
-from trex_paxos.partitions.tui.tab import PartitionsPane
 from trex_paxos.runtime.aio.time_limits import time_limit
+
+if TYPE_CHECKING:
+    from trex_paxos.partitions.tui import group_watch
+    from trex_paxos.partitions.tui import tab as partitions_tab
+else:
+    group_watch = AddOnModule("partitions.tui.group_watch")
+    partitions_tab = AddOnModule("partitions.tui.tab")
 
 OpenFeed: TypeAlias = Callable[[], AbstractAsyncContextManager[Feed]]
 
@@ -85,9 +91,9 @@ PANES: Final[tuple[Callable[[], Pane], ...]] = (
     LocksPane,
     KeysPane,
     ServicePane,
-    PartitionsPane,
+    *([partitions_tab.PartitionsPane] if has_add_on("partitions") else []),
 )
-"""The tabs, in order."""
+"""The tabs, in order. Those of the add-ons come last, starting with ``ServicePane``."""
 READ_ONLY: Final = "read-only: start with --admin to do this"
 A_RECORDING: Final = "this is a recording: actions work only on a live cluster"
 
@@ -167,7 +173,7 @@ class DashApp(App[None]):
         self._speed = 1.0
         self._live: Worker[None] | None = None
         self._rings = RingWatch(self.tell)
-        self._groups = GroupWatch(self.tell)
+        self._groups = group_watch.GroupWatch(self.tell) if has_add_on("partitions") else None
         self.theme = theme
         self.bind("h", "hand_over", description="Hand over", show=admin)
         self.bind("s", "snapshot", description="Snapshot", show=admin)
@@ -197,7 +203,7 @@ class DashApp(App[None]):
         panes = tuple(make() for make in PANES)
         yield Top(id="top")
         yield TroubleBanner(id="trouble")
-        add_ons = {PANES.index(ServicePane), PANES.index(PartitionsPane)}
+        add_ons = set(range(PANES.index(ServicePane), len(PANES)))
         yield Tabs(tuple(pane.TITLE for pane in panes), add_ons, id="tabs")
         for at, pane in enumerate(panes):
             pane.id = f"pane-{at}"
@@ -221,7 +227,8 @@ class DashApp(App[None]):
     def on_unmount(self) -> None:
         """Stop the threads that judge the rings and the groups of workers."""
         self._rings.close()
-        self._groups.close()
+        if self._groups:
+            self._groups.close()
 
     def on_resize(self, event: events.Resize) -> None:
         """Show a notice in place of the screen if the window is too small."""
@@ -282,7 +289,7 @@ class DashApp(App[None]):
         state = last_state(self.feed.listener)
         if self._rings.takes(state):
             self.run_worker(self._rings.judge(self.view.now_ms), group="rings", exit_on_error=True)
-        if self._groups.takes(state, self.view):
+        if self._groups and self._groups.takes(state, self.view):
             judging = self._groups.judge(state, self.view.now_ms)
             self.run_worker(judging, group="groups", exit_on_error=True)
         if not self.delay.busy(monotonic()):

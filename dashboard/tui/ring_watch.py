@@ -18,9 +18,9 @@ from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.core.monitoring.members import MemberRecord
 from trex_paxos.core.wire.messages import MemberTrouble
 from trex_paxos.dashboard.health.evidence.ring_counts import RingCount, count_rings
+from trex_paxos.dashboard.health.evidence.ring_verdict import RingJudge, RingVerdicts
 from trex_paxos.dashboard.tui.placement import pause_after
 from trex_paxos.dashboard.tui.state.view import RingsRead
-from trex_paxos.node.health.ring_verdict import RingJudge, RingVerdicts
 from trex_paxos.runtime.aio.thread_pool import Workers
 
 

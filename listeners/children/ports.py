@@ -16,12 +16,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import anyio
 from msgspec.structs import replace
 
-from trex_paxos.add_ons import load_add_on
+from trex_paxos.add_ons import AddOnModule, has_add_on, load_add_on
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.core.monitoring.certificates import Standing, is_reported_due, most_urgent
@@ -45,14 +45,19 @@ from trex_paxos.listeners.listener import (
     report_http,
     report_plain,
 )
-from trex_paxos.node.listener.ring_vitals import RingFigures
-from trex_paxos.partitions.listener.group_vitals import GroupFigures
 from trex_paxos.runtime.aio.lazy_timers import sleep_at_least
 from trex_paxos.runtime.http.binding import UNIX, Callers, HttpOptions, is_exposed
 from trex_paxos.runtime.http.users import read_users
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.optional import OptionalPart
 from trex_paxos.runtime.supervisor import END_S_MAX, Supervisor
+
+if TYPE_CHECKING:
+    from trex_paxos.node.listener import ring_vitals
+    from trex_paxos.partitions.listener import group_vitals
+else:
+    ring_vitals = AddOnModule("node.listener.ring_vitals")
+    group_vitals = AddOnModule("partitions.listener.group_vitals")
 
 
 class PortOptions(NamedTuple):
@@ -97,9 +102,13 @@ class Ports:
         self._serves_here = bool(etcd) and not has_store
         self._of_http: deque[bytes] = deque([b""], maxlen=1)
         """The newest line that the HTTP service has reported."""
-        self._rings = RingFigures()
-        self._groups = GroupFigures()
+        self._rings: ring_vitals.RingFigures | None = None
+        self._groups: group_vitals.GroupFigures | None = None
         if web.http or web.health:
+            if has_add_on("node"):
+                self._rings = ring_vitals.RingFigures()
+            if has_add_on("partitions"):
+                self._groups = group_vitals.GroupFigures()
             setup = HttpSetup(wanted.cluster, wanted.credentials, wanted.name, sql)
             if http_write:
                 check_writer(wanted.writer, wanted.cluster)
@@ -144,7 +153,9 @@ class Ports:
                 start("--etcd", partial(keep_running, self._endpoint.supervisor, listener))
             if self._service:
                 start("HTTP service", partial(keep_running, self._service, listener))
+            if self._rings:
                 start("figures of rings", partial(self._rings.follow, listener))
+            if self._groups:
                 start("figures of groups", partial(self._groups.follow, listener))
             if self._service or self._endpoint:
                 start("figures", partial(self._report, listener))
@@ -180,7 +191,8 @@ class Ports:
                 report_http(listener, EtcdState.SILENT if self._service.is_down else int(http or 0))
                 child_waits = int(http or 0) == EtcdState.STARTS
                 last_state.send_if_needed(self._service, child_waits=child_waits)
-                rings, groups = self._rings.newest, self._groups.newest
+                rings = self._rings.newest if self._rings else ()
+                groups = self._groups.newest if self._groups else ()
                 own = listener.vitals(replica_of(listener).network.certificate().until_s)
                 vitals = replace(own, etcd=etcd, rings=rings, groups=groups)
                 self._service.report(encode_vitals(vitals))

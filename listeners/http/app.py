@@ -10,7 +10,7 @@ import re
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 from urllib.parse import quote
 
 from starlette.applications import Starlette
@@ -22,6 +22,7 @@ from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
+from trex_paxos.add_ons import AddOnMissingError, AddOnModule, has_add_on
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.age import AGE_HEADER, own_age, with_age
@@ -43,15 +44,20 @@ from trex_paxos.listeners.http.shutdown import ending_with_server
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import SOCKET_FILE, Listener, ListenerStoppedError
 from trex_paxos.listeners.reads import NotReadyError
-from trex_paxos.node.http.key_nodes import KEY_NODES, key_nodes
-from trex_paxos.node.http.ring_steps import STEP_PATH, RingSteps
 from trex_paxos.runtime.http.auth import SQL_PATH
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
 from trex_paxos.runtime.http.read_access import ReadAccess
 
+if TYPE_CHECKING:
+    from trex_paxos.node.http import key_nodes, ring_steps
+else:
+    key_nodes = AddOnModule("node.http.key_nodes")
+    ring_steps = AddOnModule("node.http.ring_steps")
+
 _UNBUFFERED: Final = {"x-accel-buffering": "no"}
 """Without this header, nginx holds events back until its buffer is full."""
 SERVICE_PATH: Final = "/v1/service/{method}"
+STEP_PATH: Final = "/v1/ring/step"
 NODE_PATH: Final = "/v1/nodes/{id}"
 WORK_PATH: Final = "/v1/nodes/{id}/work"
 BEGIN_PATH: Final = "/v1/answers/{id}/begin"
@@ -109,7 +115,7 @@ async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Res
 
 _OF_STORES: Final = WORK_PATH, BEGIN_PATH, END_PATH, STEP_PATH
 _LIMIT_THEIR_READS: Final = {
-    "GET": ("/v1/changes", KEY_NODES.path, *(each.path for each in RESOURCES)),
+    "GET": ("/v1/changes", "/v1/ring/nodes", *(each.path for each in RESOURCES)),
     "PUT": ("/v1/config/{key}", "/v1/members/{id}", NODE_PATH),
     "DELETE": ("/v1/config/{key}", "/v1/members/{id}", "/v1/leases/{lease}"),
     "POST": ("/v1/txn", "/v1/leases", "/v1/leases/{lease}/renew", SERVICE_PATH, *_OF_STORES),
@@ -170,6 +176,10 @@ async def _not_ready(_request: Request, error: Exception) -> Response:
     return RefusedError(503, "not_ready", str(error)).response()
 
 
+async def _no_add_on(_request: Request, error: Exception) -> Response:
+    return RefusedError(404, "unknown_path", str(error)).response()
+
+
 async def _failed(listener: Listener, _request: Request, error: Exception) -> Response:
     age = {AGE_HEADER: own_age(listener)}  # this response passes no middleware
     why = f"{type(error).__name__}. See the listener's log for details"
@@ -192,7 +202,7 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
     """As :func:`application`, with the operations of ``writes`` too."""
     watch, client = writes.watch, SqlSocketClient(sql)
     listener = watch.listener
-    query, steps = client.answer, RingSteps()
+    query = client.answer
     served: list[tuple[Operation, Answer]] = [
         (
             Operation("GET", each.path, each.content.__doc__, each.question, each.answer),
@@ -200,9 +210,11 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
         )
         for each in RESOURCES
     ]
+    if has_add_on("node"):
+        steps = ring_steps.RingSteps()
+        served.append((key_nodes.KEY_NODES, key_nodes.key_nodes))
+        served.append((steps.operation(), steps.answer))
     served += [
-        (KEY_NODES, key_nodes),
-        (steps.operation(), steps.answer),
         (
             Operation("GET", "/v1/changes", _changes.__doc__, Since, responses.Event, EVENTS),
             partial(_changes, StoredChanges(listener, client)),
@@ -255,6 +267,7 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
             HTTPException: partial(_unserved, bool(writes.served)),
             ListenerStoppedError: _stopped,
             NotReadyError: _not_ready,
+            AddOnMissingError: _no_add_on,
             Exception: partial(_failed, listener),
         },
     )

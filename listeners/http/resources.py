@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import anyio
 import anyio.lowlevel
@@ -16,6 +16,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
+from trex_paxos.add_ons import AddOnModule
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member, Row
 from trex_paxos.core.metadata.members.change_kinds import kinds_of
 from trex_paxos.core.metadata.members.control import is_abandoned, is_in_grace
@@ -45,9 +46,13 @@ from trex_paxos.listeners.http.parameters import (
 from trex_paxos.listeners.http.watch import Touches, Watch
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.view import StepsLeft, build_in_turns, ring_steps, routing_steps
-from trex_paxos.partitions.core.view import route_of, why_no_route
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
 from trex_paxos.runtime.http.read_access import ReadAccess
+
+if TYPE_CHECKING:
+    from trex_paxos.partitions.core import view as groups
+else:
+    groups = AddOnModule("partitions.core.view")
 
 _TAG: Final = re.compile(f'"{SLOT_IN_TAG}"')
 
@@ -190,9 +195,9 @@ def _pick(listener: Listener, about: OfPick, _access: ReadAccess) -> Content:
 def _route(listener: Listener, about: OfGroupKey, _access: ReadAccess) -> Content:
     """Find the partition of a key in a group of workers, and its owner, address and token."""
     config, slot = listener.state.config, listener.applied
-    found = route_of(config, about.group, about.key)
+    found = groups.route_of(config, about.group, about.key)
     if found is None:
-        why = why_no_route(config, about.group, about.key)
+        why = groups.why_no_route(config, about.group, about.key)
         raise RefusedError(404, "not_found", why[0].upper() + why[1:], slot_headers(slot))
     return responses.RouteAnswer(slot, **msgspec.structs.asdict(found))
 
@@ -346,7 +351,7 @@ def _of_route(listener: Listener, about: OfGroupKey, _access: ReadAccess) -> Tou
         if change.key == keys.group:  # each new name rewrites this key, but the count never changes
             return change.old is None or change.new is None
         # The newest state is enough: if the key had another partition, that change matches above.
-        found = route_of(listener.state.config, about.group, about.key)
+        found = groups.route_of(listener.state.config, about.group, about.key)
         partition = found.partition if found else about.key
         return change.key in (keys.owners + partition, keys.names + partition)
 

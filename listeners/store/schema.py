@@ -66,8 +66,8 @@ from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.sessions import encode_session
 from trex_paxos.core.wire.messages import Kind, Seat, Value
 from trex_paxos.listeners.store.member_health import IS_PREFIX, member_events, member_health
+from trex_paxos.listeners.store.partition_views import PARTITION_VIEWS
 from trex_paxos.listeners.store.slot_times import SLOT_TIMES
-from trex_paxos.partitions.listener.sql_views import PARTITION_VIEWS
 
 STATEMENT_BYTES_MAX: Final = 4 << 20
 """Approximate limit on the text of one insert statement, in bytes."""

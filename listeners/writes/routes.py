@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import anyio
 import msgspec
@@ -14,7 +14,7 @@ from anyio.to_thread import run_sync
 from starlette.requests import Request
 from starlette.responses import Response
 
-from trex_paxos.add_ons import has_add_on
+from trex_paxos.add_ons import AddOnModule, has_add_on
 from trex_paxos.core.metadata.commands import CONFIG_VALUE_BYTES_MAX
 from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http.app import Answer, Writes
@@ -47,12 +47,16 @@ from trex_paxos.listeners.writes.parameters import (
 from trex_paxos.listeners.writes.rights import check_role
 from trex_paxos.listeners.writes.sender import WriteSender
 from trex_paxos.listeners.writes.writer import FolderWriter
-from trex_paxos.node.http.routes import NodeRoutes
 from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.body import body_of
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.txnfile import TxnRow, txn_schema
+
+if TYPE_CHECKING:
+    from trex_paxos.node.http import routes as node_routes
+else:
+    node_routes = AddOnModule("node.http.routes")
 
 TXN_BYTES_MAX: Final = 3 << 20
 """Maximum size of a transaction's text, as at the etcd endpoint. The encoded command may have 1
@@ -247,7 +251,8 @@ async def open_writes(listener: Listener, setup: HttpSetup) -> AsyncIterator[Wri
             reports = await stack.enter_async_context(anyio.create_task_group())
             stack.callback(reports.cancel_scope.cancel)
             served = WriteService(sender, once, setup.cluster.cluster_id).served()
-            served += NodeRoutes(sender, reports).served()
+            if has_add_on("node"):
+                served += node_routes.NodeRoutes(sender, reports).served()
             writes = Writes(sender.watch, served, writer.state)
         if has_add_on("service"):
             route = CallRoute(sender, once, reader.opened)

@@ -1,8 +1,7 @@
-"""Loads the two add-ons that may be removed from an installation: services (``service``) and etcd's
-API (``etcd``).
+"""Loads the add-ons, each of which may be removed from an installation.
 
-The rest of TRex imports an add-on's modules only when a user requests its feature. For example, a
-process that runs no service loads none of the code for services.
+The rest of TRex, the *backbone*, reaches an add-on only through this module, and only when the
+add-on is used. For example, a process that runs no service loads none of the code for services.
 """
 
 from __future__ import annotations
@@ -16,7 +15,12 @@ from trex_paxos.core.errors import BaseTrexError
 if TYPE_CHECKING:
     from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 
-FEATURES: Final = {"service": "services", "etcd": "etcd's API"}
+FEATURES: Final = {
+    "node": "data stores",
+    "partitions": "groups of workers",
+    "service": "services",
+    "etcd": "etcd's API",
+}
 """The package of each add-on, relative to ``trex_paxos``, and what users call the feature."""
 
 
@@ -26,14 +30,14 @@ class AddOnMissingError(ImportError, BaseTrexError):
 
 def has_add_on(name: str) -> bool:
     """True if the add-on that has the module ``name``, such as ``service.cli``, is installed."""
-    found = find_spec(f"trex_paxos.{_package_of(name)}")
+    found = find_spec(f"trex_paxos.{package_of(name)}")
     return found is not None and found.origin is not None  # an emptied folder has no origin
 
 
 def require_add_on(name: str) -> None:
     """Raise :class:`AddOnMissingError` unless :func:`has_add_on`."""
     if not has_add_on(name):
-        package = _package_of(name)
+        package = package_of(name)
         raise AddOnMissingError(
             f"this installation of TRex has no support for {FEATURES[package]}, because the "
             f"package trex_paxos.{package} is missing. Install TRex again"
@@ -47,6 +51,21 @@ def load_add_on(name: str) -> Any:  # noqa: ANN401 - the caller states the type 
     return import_module(f"trex_paxos.{name}")
 
 
+class AddOnModule:
+    """Stands for the module ``trex_paxos.NAME`` of an add-on, and loads it when one of its names is
+    first used. To keep the types, import the real module under ``TYPE_CHECKING``."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __getattr__(self, name: str) -> object:
+        if name.startswith("_"):  # tools such as doctest probe every object for special names
+            raise AttributeError(name)
+        found: object = getattr(load_add_on(self._name), name)
+        setattr(self, name, found)  # later uses are plain attribute lookups
+        return found
+
+
 def service_machine_for(cls: type) -> BaseServiceMachine:
     """A new state machine for the user's class ``cls``. Raises ``ServiceError`` if the class cannot
     be a service."""
@@ -54,6 +73,7 @@ def service_machine_for(cls: type) -> BaseServiceMachine:
     return machine
 
 
-def _package_of(name: str) -> str:
+def package_of(name: str) -> str:
+    """The key in ``FEATURES`` of the add-on that has the module ``name``."""
     (package,) = (each for each in FEATURES if f"{name}.".startswith(f"{each}."))
     return package

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from trex_paxos.add_ons import AddOnModule
 from trex_paxos.core.machine import METADATA
 from trex_paxos.core.metadata.commands import (
     MemberJoin,
@@ -43,6 +44,7 @@ from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver, c
 from trex_paxos.voters.driver.own_certificate import once_valid
 
 if TYPE_CHECKING:
+    from trex_paxos.partitions.client import groups
     from trex_paxos.partitions.client.groups import Partitions
     from trex_paxos.voters.client.crowd_waits import CrowdedStart
     from trex_paxos.voters.client.plans.api import Plans
@@ -51,6 +53,8 @@ if TYPE_CHECKING:
     from trex_paxos.voters.client.rings import Rings
     from trex_paxos.voters.client.watch.addresses import Via
     from trex_paxos.voters.client.watch.watches import PrefixWatch
+else:
+    groups = AddOnModule("partitions.client.groups")
 
 
 class Client(BaseClient):
@@ -202,9 +206,7 @@ class Client(BaseClient):
     @property
     def partitions(self) -> Partitions:
         """Shares work among workers, so that each partition of the work has one owner."""
-        from trex_paxos.partitions.client.groups import Partitions
-
-        return Partitions(self, self._keeper)
+        return groups.Partitions(self, self._keeper)
 
     # --- members and ring ------------------------------------------------------------------
 

@@ -12,6 +12,7 @@ from typing import (
     Self,
 )
 
+from trex_paxos.add_ons import AddOnModule
 from trex_paxos.core.request_errors import (
     Fenced,
     TrexError,
@@ -42,11 +43,14 @@ from trex_paxos.voters.driver.connection_state import ConnectionState, States
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX
 
 if TYPE_CHECKING:
+    from trex_paxos.partitions.client import blocking as blocking_groups
     from trex_paxos.partitions.client.blocking import BlockingPartitions
     from trex_paxos.voters.client.plans.api import BlockingPlans
     from trex_paxos.voters.client.rings import BlockingRings
     from trex_paxos.voters.client.watch.addresses import Via
     from trex_paxos.voters.client.watch.watches import BlockingWatch, PrefixWatch
+else:
+    blocking_groups = AddOnModule("partitions.client.blocking")
 
 
 def _closed_too_early() -> Fenced:
@@ -192,9 +196,7 @@ class BlockingClient(Threaded[Client]):
     @property
     def partitions(self) -> BlockingPartitions:
         """As :attr:`Client.partitions`."""
-        from trex_paxos.partitions.client.blocking import BlockingPartitions
-
-        return BlockingPartitions(self, self._thread)
+        return blocking_groups.BlockingPartitions(self, self._thread)
 
     @property
     def plans(self) -> BlockingPlans:

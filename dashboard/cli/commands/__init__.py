@@ -163,22 +163,22 @@ def _load(build: Callable[[ModuleType, str], object], name: str, module: str) ->
     except ModuleNotFoundError:
         from trex_paxos.add_ons import has_add_on
 
-        if not module.startswith("service.") or has_add_on(module):
+        if has_add_on(module):
             raise
         return _stand_in(name, module)
 
 
 def _stand_in(name: str, module: str) -> object:
     """A command that takes any arguments, and says that the add-on of ``module`` is missing."""
-    from trex_paxos.add_ons import load_add_on
+    from trex_paxos.add_ons import FEATURES, load_add_on, package_of
 
     @reports_errors
     def refuse() -> None:
-        """Not available: this installation has no support for services."""
         load_add_on(module)
 
     settings = {"allow_extra_args": True, "ignore_unknown_options": True}
-    return _build(CommandInfo(name, callback=refuse, context_settings=settings))
+    text = f"Not available: this installation has no support for {FEATURES[package_of(module)]}."
+    return _build(CommandInfo(name, callback=refuse, help=text, context_settings=settings))
 
 
 def _command_in(module: ModuleType, name: str) -> object:

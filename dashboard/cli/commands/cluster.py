@@ -513,8 +513,8 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
     from trex_paxos.dashboard.health.gather import own_pauses
     from trex_paxos.dashboard.health.gather.replies import evidence_of, raise_if_untrusted
     from trex_paxos.dashboard.health.gather.revoked import revoked_voters
+    from trex_paxos.dashboard.health.gather.ring_probe import VerdictReader
     from trex_paxos.dashboard.health.show import status_report
-    from trex_paxos.node.health.ring_probe import VerdictReader
     from trex_paxos.runtime.cluster_file import reading_credentials
     from trex_paxos.runtime.credentials import Credentials
     from trex_paxos.voters.driver.driver import Driver

@@ -477,22 +477,24 @@ def config_import(
         end(USAGE, "--from-etcd copies all keys of etcd. Leave out FILE and --skip-binary")
     if prune and keep_others:
         end(USAGE, "Give --prune or --keep-others, not both")
-    from trex_paxos.add_ons import require_add_on
+    if TYPE_CHECKING:
+        from trex_paxos.etcd.cli import move, move_users
+        from trex_paxos.etcd.importer import difference, source
+    else:
+        from trex_paxos.add_ons import (
+            AddOnModule,  # it loads the core, which `--help` does not need
+        )
 
-    require_add_on("etcd")
-    from trex_paxos.etcd.cli.move import move
-    from trex_paxos.etcd.importer.difference import Permits
-    from trex_paxos.etcd.importer.source import EtcdAccess
+        move, move_users = AddOnModule("etcd.cli.move"), AddOnModule("etcd.cli.move_users")
+        difference = AddOnModule("etcd.importer.difference")
+        source = AddOnModule("etcd.importer.source")
 
+    permits = difference.Permits(overwrite, prune, keep_others, allow_lower_revisions)
     login = etcd_options.login_of(user, password)
-    access = EtcdAccess(from_etcd, cacert, cert, key, insecure_skip_tls_verify, *login)
+    access = source.EtcdAccess(from_etcd, cacert, cert, key, insecure_skip_tls_verify, *login)
     if users is not None:
-        from trex_paxos.etcd.cli.move_users import move_users
-
-        move_users(access, users, dry_run=dry_run)
-    move(
-        call, access, Permits(overwrite, prune, keep_others, allow_lower_revisions), dry_run=dry_run
-    )
+        move_users.move_users(access, users, dry_run=dry_run)
+    move.move(call, access, permits, dry_run=dry_run)
 
 
 def _import_file(call: Call, file: Path, format_: str, *, skip_binary: bool, dry_run: bool) -> None:

@@ -111,7 +111,7 @@ def _fields(member: Member) -> dict[str, object]:
     the raw field ``node``."""
     from msgspec.structs import asdict
 
-    from trex_paxos.node.health.ring_words import status_cells
+    from trex_paxos.dashboard.health.judge.ring_words import status_cells
     from trex_paxos.voters.driver.connection_state import now_ms
 
     fields = asdict(member)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import cached_property
-from typing import Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -29,9 +29,11 @@ from trex_paxos.dashboard.health.evidence.majority import (
     judge,
 )
 from trex_paxos.dashboard.health.evidence.ring_counts import Kind, RingCount
-from trex_paxos.node.health.ring_report import RingReport
-from trex_paxos.node.health.ring_verdict import RingVerdicts
-from trex_paxos.partitions.core.view import GroupInfo
+from trex_paxos.dashboard.health.evidence.ring_report import RingReport
+from trex_paxos.dashboard.health.evidence.ring_verdict import RingVerdicts
+
+if TYPE_CHECKING:
+    from trex_paxos.partitions.core.view import GroupInfo
 
 FRESH_MS: Final = 2_000
 """A voter that has not been heard from for longer than this has stopped.

@@ -1,18 +1,21 @@
-"""Health rules for two add-ons: services and etcd's API.
-
-The rules are in this package, and not in the add-ons, because the tools must still work if the
-add-ons' directories have been deleted.
-"""
+"""Health rules for add-ons. They must still work if the add-ons' directories have been deleted."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
+from trex_paxos.add_ons import AddOnModule, has_add_on
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.dashboard.fmt import plural
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
 from trex_paxos.dashboard.health.evidence.majority import listed
 from trex_paxos.dashboard.health.finding import Finding, well
+
+if TYPE_CHECKING:
+    from trex_paxos.partitions.health import group_words
+else:
+    group_words = AddOnModule("partitions.health.group_words")
 
 
 def etcd_endpoints(evidence: Evidence) -> Iterator[Finding]:
@@ -38,3 +41,9 @@ def service_warnings(evidence: Evidence) -> Iterator[Finding]:
     for text, ids in voters.items():
         words = f"warning from {listed(ids)}: {text}"
         yield Finding("service", "note", "cluster", words, "", "service_warning")
+
+
+def groups(evidence: Evidence) -> Iterator[Finding]:
+    """Report the problems of the groups of workers."""
+    if has_add_on("partitions"):
+        yield from group_words.groups(evidence)

@@ -22,12 +22,11 @@ from trex_paxos.dashboard.health.judge import (
     listeners,
     members,
     replicas,
+    rings,
     stream,
     this_machine,
     voters,
 )
-from trex_paxos.node.health.rules import rings
-from trex_paxos.partitions.health.group_words import groups
 
 RULES: Final[tuple[Callable[[Evidence], Iterable[Finding]], ...]] = (
     stream.arrival,
@@ -82,8 +81,8 @@ RULES: Final[tuple[Callable[[Evidence], Iterable[Finding]], ...]] = (
     members.single,
     add_ons.etcd_endpoints,
     add_ons.service_warnings,
-    rings,
-    groups,
+    rings.troubles,
+    add_ons.groups,
 )
 
 

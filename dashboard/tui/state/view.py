@@ -7,7 +7,7 @@ screens need, such as recent slots and the event log.
 from __future__ import annotations
 
 import functools
-from typing import Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
@@ -34,12 +34,14 @@ from trex_paxos.dashboard.health.evidence.heard import (
 )
 from trex_paxos.dashboard.health.evidence.heartbeats import ballot_of
 from trex_paxos.dashboard.health.evidence.ring_counts import RingCount
+from trex_paxos.dashboard.health.evidence.ring_verdict import RingVerdicts
 from trex_paxos.dashboard.tui.state.event_log import inserted
 from trex_paxos.dashboard.tui.state.member_moves import MemberMoved
 from trex_paxos.dashboard.tui.state.past import PastAwaited, PastRead, with_past
 from trex_paxos.dashboard.tui.state.service_view import ServiceView, with_page
-from trex_paxos.node.health.ring_verdict import RingVerdicts
-from trex_paxos.partitions.core.view import GroupInfo
+
+if TYPE_CHECKING:
+    from trex_paxos.partitions.core.view import GroupInfo
 
 SLOTS_MAX: Final = 128
 """Maximum number of recent slots kept."""

@@ -23,6 +23,7 @@ from trex_paxos.core.metadata.plans import KeptPlans
 from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.dashboard.fmt import age
+from trex_paxos.dashboard.health.evidence import ring_sentences
 from trex_paxos.dashboard.tui.placement import (
     NOTHING_PASSES,
     SPACE,
@@ -32,7 +33,6 @@ from trex_paxos.dashboard.tui.placement import (
     share,
 )
 from trex_paxos.dashboard.tui.widgets.lines import Piece
-from trex_paxos.node.health import ring_sentences
 
 SIGNS: Final = {"ok": "✓", "note": "·", "warn": "!", "bad": "✗"}
 """The sign at the beginning of a finding, by style."""

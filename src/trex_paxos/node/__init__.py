@@ -40,7 +40,7 @@ __all__ = [
     "open_node_blocking",
 ]
 
-if not TYPE_CHECKING:  # `trex --help` loads this package, and needs none of these
+if not TYPE_CHECKING:  # a listener and a client load subpackages, and need none of these
     __getattr__ = lazily(
         __name__,
         __all__,

@@ -15,11 +15,12 @@ import functools
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from types import NoneType
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import anyio
 import msgspec
 
+from trex_paxos.add_ons import AddOnModule
 from trex_paxos.core.levels import STAMPS_LEVEL
 from trex_paxos.core.metadata.commands import TOKENS_MAX, MemberUpdate, Txn
 from trex_paxos.core.metadata.nodes.asked_settings import settings_id
@@ -28,7 +29,6 @@ from trex_paxos.core.metadata.nodes.view import named
 from trex_paxos.core.metadata.plans import Plan, fetched_key
 from trex_paxos.core.metadata.rings.specs import SETTINGS, key_of, ring_name_of
 from trex_paxos.core.request_errors import Behind, NoQuorum, OutcomeUnknown, Rejected
-from trex_paxos.node.client import holds, node_plans
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.plans import may_stop
@@ -47,6 +47,12 @@ from trex_paxos.voters.client.plans.view import RingView, look, look_at_ring, re
 from trex_paxos.voters.client.rings import Rings
 from trex_paxos.voters.client.threaded import Threaded, blocking
 from trex_paxos.voters.client.wait_applied import wait_applied
+
+if TYPE_CHECKING:
+    from trex_paxos.node.client import holds, node_plans
+else:
+    holds = AddOnModule("node.client.holds")
+    node_plans = AddOnModule("node.client.node_plans")
 
 LOOK_S: Final = 2.0
 """While a plan waits for members, the client checks for other changes at this interval."""
@@ -293,7 +299,9 @@ class Plans:
             # its consent ends it, or one that no consent helps would keep this call going for ever.
             if consent is None or not accepted.keys().isdisjoint(consent[0]):
                 return tuple(accepted)
-            if await node_plans.has_held(self._client, consent[1], deadline_s):
+            txn = consent[1]
+            sent = await self._client.txn(compare=txn.compare, then=txn.then, deadline_s=deadline_s)
+            if sent.held:
                 accepted |= dict.fromkeys(consent[0])
 
     async def why_not_stop(self, *members: str, deadline_s: float | None = None) -> str:

@@ -8,14 +8,13 @@ a command for each step, ``run`` waits for a plan to finish, and ``progress`` ha
 helpers.
 
 ``hold-out`` and ``let-in``, which keep a storage node down and allow it back, are in
-``node.cli.holds``.
+``holds``.
 """
 
 from __future__ import annotations
 
-from trex_paxos.dashboard.cli.commands.ring import owner, run, steps
+from trex_paxos.dashboard.cli.commands.ring import holds, owner, run, steps
 from trex_paxos.dashboard.cli.commands.ring.rings import ring_app
-from trex_paxos.node.cli import holds
 
 ring_app.registered_commands += owner.app.registered_commands
 ring_app.registered_commands += steps.app.registered_commands

@@ -63,8 +63,8 @@ async def ring(client: Client, call: Call, name: RingName = None) -> None:
     owners change: join, leave or move prepares a plan, and run takes it through all steps. The
     nodes of a data store join by themselves, and carry out their plans without run.
     """
-    from trex_paxos.node.health import ring_words
-    from trex_paxos.node.health.ring_probe import read_report
+    from trex_paxos.dashboard.health.gather.ring_probe import read_report
+    from trex_paxos.dashboard.health.judge import ring_words
     from trex_paxos.voters.driver.connection_state import now_ms
 
     report = await read_report(client, name or "")
@@ -130,8 +130,9 @@ async def ring_health(client: Client, call: Call, name: RingName = None) -> None
     for a write. In JSON a share is a number from 0 to 1, and the first row, whose failed_zone is
     null, describes the current state.
     """
-    from trex_paxos.node.health.ring_probe import read_report
-    from trex_paxos.node.health.ring_words import percent, share_rows
+    from trex_paxos.dashboard.health.evidence.ring_sentences import percent
+    from trex_paxos.dashboard.health.gather.ring_probe import read_report
+    from trex_paxos.dashboard.health.judge.ring_words import share_rows
 
     report = await read_report(client, name or "")
     if not report.view.layout.ring.members:  # shares of 0 would say that all is well

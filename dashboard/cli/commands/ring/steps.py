@@ -32,7 +32,7 @@ from trex_paxos.dashboard.cli.common import (
 
 if TYPE_CHECKING:
     from trex_paxos.core.metadata.plans import Plan
-    from trex_paxos.node.health.ring_report import RingWait
+    from trex_paxos.dashboard.health.evidence.ring_report import RingWait
     from trex_paxos.voters.client import Client
     from trex_paxos.voters.client.plans.view import RingView
 
@@ -75,7 +75,7 @@ async def ring_plans(
 
     The JSON fields include members, waits_for, why, stuck and since_ms.
     """
-    from trex_paxos.node.health.ring_report import RingReport
+    from trex_paxos.dashboard.health.evidence.ring_report import RingReport
     from trex_paxos.voters.client.plans.view import look
 
     if member is None:
@@ -98,8 +98,8 @@ async def ring_plans(
 
 
 async def _list_plans(client: Client, call: Call, name: str | None) -> None:
-    from trex_paxos.node.health.ring_probe import active_rings
-    from trex_paxos.node.health.ring_report import RingReport
+    from trex_paxos.dashboard.health.evidence.ring_report import RingReport
+    from trex_paxos.dashboard.health.gather.ring_probe import active_rings
     from trex_paxos.voters.client.plans.view import look_at_ring
     from trex_paxos.voters.driver.connection_state import now_ms
 

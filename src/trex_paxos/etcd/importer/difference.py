@@ -9,6 +9,7 @@ from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.kv.keys import config_key
 from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.dashboard.keyfiles.bulk import is_note
+from trex_paxos.dashboard.keyfiles.group_keys import is_of_group
 from trex_paxos.etcd.importer.reading import (
     CHANGE_THERE,
     EtcdCopy,
@@ -18,7 +19,6 @@ from trex_paxos.etcd.importer.reading import (
     shown,
 )
 from trex_paxos.etcd.importer.target import EtcdTarget, TargetKey
-from trex_paxos.partitions.client.group_keys import is_of_group
 
 RECORD_BYTES: Final = 16 << 10
 RECORD_LEASE_BYTES: Final = 40

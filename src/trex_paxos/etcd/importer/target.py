@@ -39,8 +39,8 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.kv.commands import KvCompare, KvDelete, KvDone, KvPut, KvTxn
 from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.dashboard.importers.common import KEYS as IMPORTS_PREFIX
+from trex_paxos.dashboard.keyfiles.group_keys import groups_among
 from trex_paxos.etcd.importer.reading import EtcdCopy, digest_of, now_s
-from trex_paxos.partitions.core.view import groups_among
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import Client
 from trex_paxos.voters.client.base import done

@@ -20,7 +20,7 @@ from trex_paxos.core.metadata.nodes import faults, health
 from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.request_errors import Behind, NoQuorum, Rejected
-from trex_paxos.node.client.node_plans import LOOK_S, has_held, node_in
+from trex_paxos.node.client.node_plans import LOOK_S, node_in
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.plans.view import look, refused
 from trex_paxos.voters.driver.connection_state import now_ms
@@ -79,7 +79,7 @@ async def _take_step(
         step = decide(view.nodes)
         if step is None:
             return False
-        if await has_held(client, step, deadline_s):
+        if (await client.txn(compare=step.compare, then=step.then, deadline_s=deadline_s)).held:
             return True
     raise refused(f"{name} or its report has changed again and again. Nothing was written. Retry")
 

@@ -35,11 +35,6 @@ LOOK_S: Final = 0.5
 """While a client waits for nodes, the client reads the nodes' ring at this interval."""
 
 
-async def has_held(client: BaseClient, txn: Txn, deadline_s: float | None = None) -> bool:
-    """Send ``txn``, and return True if the comparisons held."""
-    return (await client.txn(compare=txn.compare, then=txn.then, deadline_s=deadline_s)).held
-
-
 async def carry_out(client: BaseClient, action: Send | AskApplied) -> Outcome:
     """Carry out an action that the logic of a data store's node asks for: send a transaction, or
     ask which members have not applied a slot. Returns the result."""

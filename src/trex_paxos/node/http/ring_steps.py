@@ -19,6 +19,7 @@ from starlette.responses import Response
 
 from trex_paxos.core.metadata.nodes.faults import shortened
 from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.listeners.http.app import STEP_PATH
 from trex_paxos.listeners.http.openapi import Operation
 from trex_paxos.listeners.http.parameters import WAIT_S_MAX, OfStep, asked, json_of
 from trex_paxos.listeners.http.queries import BODY_S
@@ -37,7 +38,6 @@ from trex_paxos.runtime.http.body import body_of
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.read_access import ReadAccess
 
-STEP_PATH: Final = "/v1/ring/step"
 STEP_BYTES_MAX: Final = 256 << 10
 """Maximum size of a step's body. The ticket in the body has the key, and about 400 bytes for each
 owner.

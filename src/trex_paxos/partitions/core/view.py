@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import Final, Literal, TypeAlias
 
@@ -20,7 +20,6 @@ from trex_paxos.core.metadata.partitions.layout import (
     Owner,
     Presence,
     Troubles,
-    group_of,
     health_in,
     intake_of,
     numbered,
@@ -159,18 +158,6 @@ def why_no_route(config: Mapping[str, ConfigEntry], group: str, key: str | bytes
         f"the group {group!r} has no partition {key!r:.300}. Its partitions have names, so the key "
         "must be one of them. `trex partitions add` adds a name"
     )
-
-
-def groups_among(entries: Iterable[ConfigEntry]) -> set[str]:
-    """The names of the groups of workers whose defining key (``partitions/NAME/group``) is among
-    ``entries``. Other keys below ``partitions/`` may belong to some other program."""
-    return {
-        name
-        for entry in entries
-        if (name := group_of(entry.key))
-        and entry.key == Keys(name).group
-        and record_of(entry, Group) is not None
-    }
 
 
 def info_of(

@@ -1,1 +1,1 @@
-"""Groups of workers in a listener's SQL and metrics."""
+"""Groups of workers in a listener's metrics."""

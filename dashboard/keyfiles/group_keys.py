@@ -11,9 +11,21 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 
 from trex_paxos.core.metadata.commands import ConfigEntry
-from trex_paxos.core.metadata.partitions.layout import Keys, group_of
+from trex_paxos.core.metadata.partitions.layout import Group, Keys, group_of, record_of
 from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.voters.client import Client
+
+
+def groups_among(entries: Iterable[ConfigEntry]) -> set[str]:
+    """The names of the groups of workers whose defining key (``partitions/NAME/group``) is among
+    ``entries``. Other keys below ``partitions/`` may belong to some other program."""
+    return {
+        name
+        for entry in entries
+        if (name := group_of(entry.key))
+        and entry.key == Keys(name).group
+        and record_of(entry, Group) is not None
+    }
 
 
 def is_live(key: str, groups: Collection[str]) -> bool:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 from functools import cached_property
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -22,8 +22,10 @@ from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.plans import Plan, failure_key
 from trex_paxos.dashboard.fmt import age, one_line
-from trex_paxos.node.health.ring_sentences import plan_title
-from trex_paxos.voters.client.plans.view import RingView
+from trex_paxos.dashboard.health.evidence.ring_sentences import plan_title
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client.plans.view import RingView
 
 RETRIES: Final = "See its log, and remove the cause. It retries by itself."
 """The advice for a member of a ring that fails to copy the data of its ranges."""

@@ -18,15 +18,16 @@ from trex_paxos.core.metadata.nodes.view import NAMES_SHOWN, NodeRing, named
 from trex_paxos.core.metadata.rings.places import place_of
 from trex_paxos.core.metadata.rings.specs import key_of
 from trex_paxos.dashboard.fmt import age, one_line, plural
-from trex_paxos.dashboard.health.finding import Finding, Level, subject_of
-from trex_paxos.node.health import ring_sentences
-from trex_paxos.node.health.ring_report import (
+from trex_paxos.dashboard.health.evidence import ring_sentences
+from trex_paxos.dashboard.health.evidence.ring_report import (
     RETRIES,
     RingReport,
     RingWait,
     advice_on_report,
     command,
 )
+from trex_paxos.dashboard.health.evidence.ring_sentences import percent
+from trex_paxos.dashboard.health.finding import Finding, Level, subject_of
 
 CHECK: Final = "rings"
 STAMPS_PAGE: Final = "docs/versions.md#a-store-of-030"
@@ -34,13 +35,7 @@ LONG_MS: Final = 600_000
 """The doctor warns of a planned change of a ring that has not taken a step for this long."""
 
 
-def percent(share: float) -> str:
-    """Format a share from 0 to 1. The result is "0%" or "100%" only for exactly 0 or 1."""
-    if share in (0, 1):
-        return f"{share:.0%}"
-    if share < 0.001:
-        return "<0.1%"
-    return f"{min(share, 0.999):.1%}"
+# --- trex ring ----------------------------------------------------------------------------------
 
 
 def status_cells(member: Member, now_ms: int, *, as_json: bool) -> dict[str, object]:
@@ -53,9 +48,6 @@ def status_cells(member: Member, now_ms: int, *, as_json: bool) -> dict[str, obj
     if as_json:
         return {"status": status, "since_ms": since_ms}
     return {"status": status, "for": None if since_ms is None else age(now_ms - since_ms)}
-
-
-# --- trex ring ----------------------------------------------------------------------------------
 
 
 def owned_ranges(view: NodeRing) -> dict[str, list[int]]:

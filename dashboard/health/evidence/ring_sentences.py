@@ -15,6 +15,15 @@ PercentFormat: TypeAlias = Callable[[float], str]
 NOT_FORMED: Final = "no node has finished its join, so no key can be read or written"
 
 
+def percent(share: float) -> str:
+    """Format a share from 0 to 1. The result is "0%" or "100%" only for exactly 0 or 1."""
+    if share in (0, 1):
+        return f"{share:.0%}"
+    if share < 0.001:
+        return "<0.1%"
+    return f"{min(share, 0.999):.1%}"
+
+
 def copies_now(short: ShortShares, wanted: int, needed: int | None, percent: PercentFormat) -> str:
     """A sentence on how much of a ring has fewer than ``wanted`` current (in-sync) copies.
 

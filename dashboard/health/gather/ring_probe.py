@@ -20,9 +20,9 @@ from trex_paxos.core.metadata.rings.specs import RingSpecs, key_of, ring_name_of
 from trex_paxos.core.request_errors import Rejected, TrexError, Unauthorized
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
+from trex_paxos.dashboard.health.evidence.ring_report import RingReport
+from trex_paxos.dashboard.health.evidence.ring_verdict import RingJudge, RingVerdict, RingVerdicts
 from trex_paxos.dashboard.health.gather.replies import is_failure
-from trex_paxos.node.health.ring_report import RingReport
-from trex_paxos.node.health.ring_verdict import RingJudge, RingVerdict, RingVerdicts
 from trex_paxos.voters.client import Client, connect
 from trex_paxos.voters.client.plans.view import look_at_ring, read_ring, specs_of
 from trex_paxos.voters.driver.driver import grant_held_by

@@ -20,8 +20,7 @@ from trex_paxos.core.metadata.rings.places import place_of
 from trex_paxos.core.metadata.rings.ring import RingSettings, built
 from trex_paxos.core.metadata.rings.specs import RingSpecs
 from trex_paxos.dashboard.fmt import count, plural
-from trex_paxos.node.health.ring_sentences import NOT_FORMED
-from trex_paxos.node.health.ring_words import percent
+from trex_paxos.dashboard.health.evidence.ring_sentences import NOT_FORMED, percent
 
 RingState: TypeAlias = Literal["healthy", "degraded", "unwritable", "unreadable"]
 """"unwritable" and "unreadable" mean that some keys cannot be written, or cannot be read."""

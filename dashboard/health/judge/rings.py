@@ -1,4 +1,4 @@
-"""The rule of health for stores."""
+"""The health rule for rings: their copies, plans and storage nodes."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from collections.abc import Iterator
 
 from trex_paxos.dashboard.fmt import plural
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
+from trex_paxos.dashboard.health.evidence.ring_report import command
 from trex_paxos.dashboard.health.finding import Finding, Level, subject_of, well
-from trex_paxos.node.health.ring_report import command
-from trex_paxos.node.health.ring_words import CHECK, findings
+from trex_paxos.dashboard.health.judge.ring_words import CHECK, findings
 
 
-def rings(evidence: Evidence) -> Iterator[Finding]:
+def troubles(evidence: Evidence) -> Iterator[Finding]:
     """Report each ring that is not healthy, in detail if the whole ring was read."""
     stores = evidence.stores
     level: Level
