@@ -578,6 +578,7 @@ async def test_metadata_verbs():
 
 async def test_administration():
     async with FakeCluster(5) as fake, open_driver(fake.config, folder(fake.config)) as driver:
+        fake.vote(1, 2, 3, 4, 5)
         await fake.stop(4)
         found = await driver.statuses(1.0)
         assert list(found) == [1, 2, 3, 4, 5] and isinstance(found[4], Unavailable)
@@ -593,6 +594,7 @@ async def test_administration():
 
 async def test_a_refused_handover_says_why():
     async with FakeCluster() as fake, open_driver(fake.config, folder(fake.config)) as driver:
+        fake.vote(1, 2, 3)
         fake.keeps_leadership = True
         for to in (3, 0):
             with pytest.raises(Rejected, match=r"voter 1 still leads. Nobody took over. `trex doc"):
