@@ -15,6 +15,7 @@ from tests.stream_server import StreamServer
 from trex_paxos.engine import MESSAGE_BYTES_MAX
 from trex_paxos.engine.connection import Frames
 from trex_paxos.engine.shared_key import _derived, _forms, contexts
+from trex_paxos.version import VERSION
 
 SAMPLE = json.loads((ROOT / "tests/core/engine/samples/tcp.json").read_text())
 """Voters of different versions must understand each other. Never change this file."""
@@ -105,21 +106,22 @@ async def test_a_voter_accepts_as_in_the_sample(site):
         writer.write(DIALLED + FRAME)
         assert await received(two) == b"hello"
         await two.send(1, b"hello")
-        assert await reader.readexactly(len(ACCEPTED + FRAME)) == ACCEPTED + FRAME
+        sent = framed(ACCEPTED[4:] + VERSION.encode()) + FRAME
+        assert await reader.readexactly(len(sent)) == sent
 
 
 @on_both_loops
 @pytest.mark.parametrize("later_fields", [b"", b"of a later version"])
 async def test_a_voter_dials_as_in_the_sample(site, later_fields):
-    heard = asyncio.Queue()
+    heard, sent = asyncio.Queue(), framed(DIALLED[4:] + VERSION.encode()) + FRAME
 
     async def answer(reader, writer):
         writer.write(framed(ACCEPTED[4:] + later_fields))
-        heard.put_nowait(await reader.readexactly(len(DIALLED + FRAME)))
+        heard.put_nowait(await reader.readexactly(len(sent)))
 
     await site.enter(StreamServer(answer, site.ports[2], ssl=contexts([KEY])[1]))
     await (await site.network(1)).send(2, b"hello")
-    assert await asyncio.wait_for(heard.get(), 30) == DIALLED + FRAME
+    assert await asyncio.wait_for(heard.get(), 30) == sent
 
 
 @on_both_loops

@@ -28,6 +28,7 @@ from trex_paxos.runtime.net.catchup_requests import request_reader
 from trex_paxos.runtime.net.catchup_server import serve_connection
 from trex_paxos.runtime.net.gate import Gate
 from trex_paxos.runtime.net.sockets import server_socket
+from trex_paxos.version import VERSION
 
 CLUSTER = make_cluster()
 WHO = Identity(CLUSTER.cluster_id_bytes)
@@ -150,6 +151,12 @@ async def test_after_an_abort_an_answer_that_has_arrived_is_not_returned():
             link.abort()
             with pytest.raises(ConnectionError):
                 await reason_of(link)
+
+
+async def test_a_request_has_the_version_of_its_sender():
+    async with serving() as service, aclosing(await service.link()) as link:
+        service.reply = lambda request: framed(request.sender_version)
+        assert await reason_of(link) == VERSION
 
 
 async def test_two_answers_to_one_request_are_an_error():

@@ -48,6 +48,7 @@ from trex_paxos.core.wire.messages import (
     RevokeRequest,
     SnapshotNow,
     Status,
+    with_version,
 )
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
 from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
@@ -272,7 +273,7 @@ class _Link(asyncio.BufferedProtocol):
         no timeout. Raises :class:`_LinkLost` if the connection ends, and the errors of
         :func:`check_request`."""
         check_request(request)
-        await self.send([request])
+        await self.send([with_version(request)])
         while True:
             for reply in await self.receive() or ():
                 if reply.id in (request.id, 0):

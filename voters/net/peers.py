@@ -63,6 +63,7 @@ from trex_paxos.core.wire.messages import (
     Prepare,
     RepairRequest,
     SealTold,
+    with_version,
 )
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.credentials import Credentials
@@ -273,7 +274,7 @@ class Transport:
             interface=tuple(self._seats.interface),
             takes_relays=True,
         )
-        return frame(self._identity, Channel.PEER, encode_body(told))
+        return frame(self._identity, Channel.PEER, encode_body(with_version(told)))
 
     def use(self, keys: Keys) -> None:
         """Switch to ``keys``: open datagrams with any of them, and seal with the first key of each

@@ -23,6 +23,7 @@ from trex_paxos.dashboard.health.evidence.evidence import Evidence, Report
 from trex_paxos.dashboard.health.evidence.majority import listed
 from trex_paxos.dashboard.health.finding import HERE, Finding, Level, first_of, well
 from trex_paxos.dashboard.health.judge import feature_levels
+from trex_paxos.version import OLDEST_PEER
 from trex_paxos.voters.machines import machine_of_cluster
 
 QUOTA_PERCENT: Final = 80
@@ -104,6 +105,26 @@ def versions(evidence: Evidence) -> Iterator[Finding]:
         "versions", "note", "cluster", f"the versions differ. {listed}",
         "This is normal during an upgrade. Finish the upgrade.", code, short,
     )  # fmt: skip
+
+
+def unsupported_versions(evidence: Evidence) -> Iterator[Finding]:
+    """Warn of voters and listeners whose version is too old to work beside this one."""
+    if evidence.here is None:  # the evidence may be a recording, made by a tool of that version
+        return
+    reported = [(f"voter {voter}", each.version) for voter, each in evidence.reports.items()]
+    reported += [(f"listener {each.name}", each.version) for each in evidence.listeners]
+    oldest = fmt.version_order(OLDEST_PEER)
+    if old := [
+        f"{subject} ({fmt.one_line(version)})"
+        for subject, version in sorted(reported)
+        if version and fmt.version_order(version) < oldest
+    ]:
+        yield Finding(
+            "versions", "warn", "cluster",
+            f"older than {OLDEST_PEER}, and not supported beside this version: {first_of(old)}",
+            f"Upgrade these processes to {OLDEST_PEER}: see docs/upgrading.md.",
+            "version_unsupported", f"processes older than {OLDEST_PEER}",
+        )  # fmt: skip
 
 
 def _node_versions(evidence: Evidence) -> Iterator[tuple[str, str]]:

@@ -54,6 +54,7 @@ RULES: Final[tuple[Callable[[Evidence], Iterable[Finding]], ...]] = (
     replicas.comparison,
     replicas.quotas,
     replicas.versions,
+    replicas.unsupported_versions,
     disks.space,
     disks.speed,
     disks.journal,

@@ -30,6 +30,7 @@ from typing import Any, Final, TypeAlias
 
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.durable import link_whole, write_whole
+from trex_paxos.version import VERSION
 
 SOCKET: Final = "agent.sock"
 MARKER: Final = "unlisted"
@@ -137,8 +138,7 @@ def relist(folder: Path, name: str | None) -> None:
 def ask(
     folder: Path, verb: str, name: str | None, deadline_s: float, **more: object
 ) -> Answer | None:
-    """Send a request, and return the answer; None if no agent runs. An older agent ignores the keys
-    in ``more``. Raises ``TimeoutError``."""
+    """Send a request, and return the answer; None if no agent runs. Raises ``TimeoutError``."""
     for _ in range(ATTEMPTS):  # a reload ends the open connections
         with socket.socket(socket.AF_UNIX) as connection, suppress(ConnectionError):
             connection.settimeout(deadline_s)
@@ -146,7 +146,8 @@ def ask(
                 connection.connect(str(folder / SOCKET))
             except (FileNotFoundError, ConnectionRefusedError):
                 return None
-            connection.sendall(json.dumps({"verb": verb, "name": name, **more}).encode() + b"\n")
+            request = {"verb": verb, "name": name, **more, "sender_version": VERSION}
+            connection.sendall(json.dumps(request).encode() + b"\n")
             with connection.makefile("rb") as lines:
                 if (line := lines.readline()).endswith(b"\n"):
                     return dict(json.loads(line))

@@ -1,9 +1,9 @@
 """One TLS connection of a ``TcpNetwork``, and its wire format.
 
 Inside TLS, each *frame* is a 4-byte big-endian length followed by that many bytes. The first frame
-in each direction is a greeting: "TxNet", the version (1), the sender's id and the intended
-receiver's id. Each id takes 2 bytes, and a receiver of 0 means whichever voter opened the
-connection. All later frames are messages.
+in each direction is a greeting: "TxNet", the format (1), the sender's id, the intended receiver's
+id, and the sender's version of TRex, which 0.13.0 omits. Each id takes 2 bytes, and a receiver of 0
+means whichever voter opened the connection. All later frames are messages.
 
 TLS runs on memory buffers here, because the event loops' own TLS takes several times as long for a
 small message.
@@ -22,6 +22,7 @@ from trex_paxos.core.engine.messages import MESSAGE_BYTES_MAX
 from trex_paxos.core.wire.frames import incarnation_of
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
 from trex_paxos.runtime.net.keepalive import keep_alive
+from trex_paxos.version import VERSION
 
 GREETING_S: Final = 5.0
 """A connection is closed if its TLS handshake and its greeting take longer than this."""
@@ -176,7 +177,7 @@ class Connection(asyncio.Protocol):
         if self._tls.getpeercert(binary_form=True) not in self._trusted:
             raise ssl.SSLCertVerificationError
         self._is_encrypted = True
-        self.send(_GREETING.pack(_MAGIC, self._me, self.peer))
+        self.send(_GREETING.pack(_MAGIC, self._me, self.peer) + VERSION.encode())
 
     def _on_greeting(self, frame: bytes) -> None:
         magic = sender = receiver = None

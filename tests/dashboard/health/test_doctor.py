@@ -338,16 +338,16 @@ def test_a_feature_level_that_all_voters_know_is_a_note():
 
 
 def test_versions_that_differ_are_a_note_with_who_has_which():
-    report = ListenerReport("cache-1", 7, 900, 900, 900, 0, True, 0, 0, 0, 0, 50, "0.9")
+    report = ListenerReport("cache-1", 7, 900, 900, 900, 0, True, 0, 0, 0, 0, 50, "1.9")
     tips = {voter: tip(voter) for voter in VOTERS}
     (line,), code = said(evidence(view=view(tips, reports=[report])), "versions")
-    assert line.level == "note" and "0.9: listener cache-1" in line.words and code == ALL_WELL
+    assert line.level == "note" and "1.9: listener cache-1" in line.words and code == ALL_WELL
 
 
 def test_versions_are_listed_from_the_oldest_on():
     reports = [
         ListenerReport(name, 7, 900, 900, 900, 0, True, 0, 0, 0, 0, 50, version)
-        for name, version in (("new", "0.10.0"), ("old", "0.9.0"))
+        for name, version in (("new", "1.10.0"), ("old", "1.9.0"))
     ]
     tips = {voter: tip(voter) for voter in VOTERS}
     (line,), _ = said(evidence(view=view(tips, reports=reports)), "versions")
@@ -622,3 +622,16 @@ def test_a_bad_cluster_file_is_told_in_words_and_as_json(tmp_path, text, words):
 def test_bad_usage_exits_2(seconds):
     ran, _ = run_doctor("--seconds", seconds)
     assert ran.returncode == 2 and "Traceback" not in ran.stderr
+
+
+@pytest.mark.parametrize(
+    ("version", "is_old"), [("0.9.0", True), ("0.12.0", True), ("0.13.0", False)]
+)
+@pytest.mark.parametrize("name", ["voter 1", "listener cache"])
+def test_a_process_older_than_the_previous_release_is_named(name, version, is_old):
+    of_voter, of_listener = (version, "1.0") if name == "voter 1" else ("1.0", version)
+    tips = {voter: tip(voter) for voter in VOTERS} | {1: tip(1, version=of_voter)}
+    report = ListenerReport("cache", 7, 900, 900, 900, 0, True, 0, 0, 0, 0, 50, of_listener)
+    lines, code = said(evidence(view=view(tips, reports=[report])), "versions")
+    named = [each.words.rpartition(": ")[2] for each in lines if each.level == "warn"]
+    assert (named, code) == (([f"{name} ({version})"], WRONG) if is_old else ([], ALL_WELL))

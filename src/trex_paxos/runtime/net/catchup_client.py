@@ -26,7 +26,13 @@ from trex_paxos.core.wire.frames import (
     encode_body,
     frame,
 )
-from trex_paxos.core.wire.messages import CatchupMessage, KeysRequest, RelayRequest, StatusRequest
+from trex_paxos.core.wire.messages import (
+    CatchupMessage,
+    KeysRequest,
+    RelayRequest,
+    StatusRequest,
+    with_version,
+)
 from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
@@ -165,7 +171,8 @@ class CatchupLink:
         # No drain(): a request is small, and a server that has refused and closed the connection
         # has left a reason to be read.
         if not self._writer.is_closing():
-            self._writer.write(frame(self._identity, self._channel, encode_body(request)))
+            body = encode_body(with_version(request))
+            self._writer.write(frame(self._identity, self._channel, body))
         new_bytes = 0
         async with time_limit(timeout_s) as deadline:
             while True:
