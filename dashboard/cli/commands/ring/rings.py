@@ -195,9 +195,11 @@ async def _why_not_stop(client: Client, members: list[str], wait_s: float) -> st
 
     import anyio
 
+    from trex_paxos.core.pacing import Doubling
     from trex_paxos.core.request_errors import OutcomeUnknown, Unavailable
 
-    ends_s, said, pause_s = anyio.current_time() + wait_s, "", ASK_AGAIN_S
+    ends_s, said = anyio.current_time() + wait_s, ""
+    pause = Doubling(ASK_AGAIN_S, ASK_AGAIN_S_MAX)
     while True:
         try:
             why = await client.plans.why_not_stop(*members)
@@ -211,8 +213,7 @@ async def _why_not_stop(client: Client, members: list[str], wait_s: float) -> st
         if why != said:
             say(said := why)
         left_s = max(0, ends_s - anyio.current_time())
-        await anyio.sleep(min(pause_s * random.SystemRandom().uniform(0.75, 1), left_s))
-        pause_s = min(2 * pause_s, ASK_AGAIN_S_MAX)
+        await anyio.sleep(min(pause.take() * random.SystemRandom().uniform(0.75, 1), left_s))
 
 
 @ring_app.command("create")
