@@ -18,7 +18,6 @@ from typing import Any, Final, Literal, TypeVar, get_args
 
 import msgspec
 
-from trex_paxos.core.cluster import explain_syntax
 from trex_paxos.core.metadata.commands import (
     TXN_COMPARES_MAX,
     TXN_OPERATIONS_MAX,
@@ -33,7 +32,7 @@ from trex_paxos.core.metadata.commands import (
     text_or_bytes,
 )
 from trex_paxos.core.metadata.nodes.status import status_of
-from trex_paxos.runtime.files import check_depth, check_toml, syntax_of
+from trex_paxos.runtime.files import check_depth, check_toml
 from trex_paxos.voters import do, when
 
 TOML_PARTS_MAX: Final = 100_000
@@ -41,8 +40,8 @@ TOML_PARTS_MAX: Final = 100_000
 
 T = TypeVar("T", bound=msgspec.Struct)
 TXN_FILE_BYTES_MAX: Final = 16 << 20
-"""Maximum size of a transaction's file. A transaction has at most 1 MiB, and escapes in UTF-16 make
-the text 12 times as long.
+"""Maximum size of a transaction's file. A transaction has at most 1 MiB, and escapes can make
+the text several times as long.
 """
 _RANGE: Final = frozenset({"start", "end"})
 _GRANTED: Final = "granted"
@@ -147,7 +146,7 @@ def read_txn(text: str, what: str = "FILE") -> TxnFile:
     malformed, exceeds a limit or asks for nothing. ``what`` is the name for the text in error
     messages.
     """
-    is_json = re.match(r"(?:\s|#.*)*+[{/]", text)  # TOML never begins like this
+    is_json = text.lstrip().startswith("{")  # TOML never begins like this
     try:
         if is_json:
             check_depth(text)
@@ -160,10 +159,7 @@ def read_txn(text: str, what: str = "FILE") -> TxnFile:
     except FileError:
         raise
     except (ValueError, RecursionError) as error:
-        if is_json and re.search("/[/*]", syntax_of(text.replace("#", "//"))):
-            raise FileError(f"{what} is not valid JSON: it has a comment. Remove it") from error
-        why = explain_syntax(error, text)
-        raise FileError(f"{what} is not valid {'JSON' if is_json else 'TOML'}: {why}") from error
+        raise FileError(f"{what} is not valid {'JSON' if is_json else 'TOML'}: {error}") from error
     parts = _converted(found, _RawTransaction, "")
     if parts == _RawTransaction():
         raise FileError(f"{what} contains no comparisons or operations")

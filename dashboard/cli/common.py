@@ -536,10 +536,15 @@ def _refuse_options_before_subcommand(context: typer.Context) -> None:
 def given_text(what: str, text: str | None) -> str | None:
     """The value of the argument named ``what``: ``text``, or standard input if ``text`` is ``-``.
     Exits if the input is not UTF-8."""
-    value = given_value(what, text)
-    if isinstance(value, bytes):
-        end(REFUSED, f"{what} is not text in UTF-8")
-    return value
+    from trex_paxos.runtime.files import text_of
+
+    if text != STANDARD_INPUT:
+        return text
+    value = given_value(what, text) or b""
+    try:
+        return text_of(value.encode() if isinstance(value, str) else value)
+    except ValueError as error:
+        end(REFUSED, f"{what}: {error}")
 
 
 def given_value(what: str, text: str | None, file: Path | None = None) -> str | bytes | None:

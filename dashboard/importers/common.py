@@ -20,15 +20,6 @@ FORMATS: Final = ("google-machine-events", "conftool")
 KEYS: Final = "import/"
 """The prefix of the configuration keys that record the progress of imports."""
 
-_NOT_TEXT: Final = (
-    (b"\xff\xfe", "is text in UTF-16; save it in UTF-8"),
-    (b"\xfe\xff", "is text in UTF-16; save it in UTF-8"),
-    (b"PK", "is a ZIP archive or a spreadsheet; unpack it, or save it as text"),
-    (b"BZh", "is compressed with bzip2; only gzip and xz are read, so unpack it first"),
-    (b"\x28\xb5\x2f\xfd", "is compressed with zstd; only gzip and xz are read, so unpack it first"),
-)
-"""The first bytes of files that cannot be read as text, and the message for each."""
-
 Told: TypeAlias = Callable[[int, int], None]
 """A progress callback, called with the number of acknowledged rows or commits and their total."""
 
@@ -81,23 +72,15 @@ def _opened(path: Path) -> BufferedReader | gzip.GzipFile | lzma.LZMAFile:
 
 def lines_of(path: Path, name: str, bytes_max: int) -> Iterator[bytes]:
     """The lines of a file, which may be compressed, in pieces of at most ``bytes_max`` + 1 bytes.
-    Raises ImportRefusedError, which calls the file ``name``, if the file is unreadable, damaged or
-    not text."""
+    Raises ImportRefusedError, which calls the file ``name``, if the file is unreadable or
+    damaged."""
     number = 0
     try:
         with closing(_opened(path)) as file:
             while line := file.readline(bytes_max + 1):
                 number += 1
-                if number == 1:
-                    _check_text(line, name)
                 yield line
     except (EOFError, gzip.BadGzipFile, lzma.LZMAError, zlib.error) as error:
         raise ImportRefusedError(f"{name} is damaged after line {number}: {error}") from error
     except OSError as error:
         raise ImportRefusedError(f"{name} cannot be read: {error.strerror or error}") from error
-
-
-def _check_text(line: bytes, name: str) -> None:
-    for start, what in _NOT_TEXT:
-        if line.startswith(start):
-            raise ImportRefusedError(f"{name} {what}")

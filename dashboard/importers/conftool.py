@@ -54,6 +54,7 @@ from trex_paxos.dashboard.importers.common import (
     Told,
     lines_of,
 )
+from trex_paxos.runtime.files import text_of
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import Client, connect
 from trex_paxos.voters.client.base import done
@@ -158,13 +159,15 @@ def _text(value: object) -> str:
     return msgspec.json.encode(value, order="deterministic").decode()
 
 
-def _event(number: int, line: bytes) -> tuple[str, RowChange]:
-    """Parse line ``number`` of a conftool history into the name of its commit and the change.
-    Raises ``ValueError`` if the line is too long or is no valid event."""
+def _event(number: int, line: bytes) -> tuple[str, RowChange] | None:
+    """Parse line ``number`` of a conftool history into the name of its commit and the change. None
+    for a blank line. Raises ``ValueError`` if the line is too long or is not a valid event."""
     if len(line) > LINE_BYTES_MAX:
         raise ValueError(f"the line is longer than {LINE_BYTES_MAX} bytes")
+    if not (text := text_of(line)).strip():
+        return None
     try:
-        found = _decoder.decode(line)
+        found = _decoder.decode(text)
         value = getattr(found, "value", msgspec.UNSET)
         prev = getattr(found, "prev", msgspec.UNSET)
         after = None if value is msgspec.UNSET else _text(value)
@@ -203,10 +206,10 @@ def examine(path: Path, name: str = "") -> EventFile:
     """The last event of each row."""
     last = ""
     for number, line in enumerate(lines_of(path, name, LINE_BYTES_MAX), 1):
-        if not line.strip():
-            continue
         try:
-            commit, event = _event(number, line)
+            if (parsed := _event(number, line)) is None:
+                continue
+            commit, event = parsed
             if commit != last and commit in commits:
                 raise ValueError(f"the events of commit {commit} are not on consecutive lines")
             earlier = latest.get(event.row)

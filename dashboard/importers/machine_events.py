@@ -63,6 +63,7 @@ from trex_paxos.dashboard.importers.common import (
     lines_of,
     readable,
 )
+from trex_paxos.runtime.files import text_of
 from trex_paxos.voters.client import Client, connect
 from trex_paxos.voters.client.base import done
 from trex_paxos.voters.driver.driver import Driver, open_driver
@@ -99,7 +100,6 @@ is running.
 _NUMBER: Final = re.compile(r"(\d+(\.\d*)?|\.\d+)([eE][-+]?\d+)?", re.ASCII)
 _MACHINE: Final = re.compile(r"[0-9]{1,20}")
 _TIME: Final = re.compile(r"[0-9]+")
-_ROUNDED: Final = re.compile(r"[0-9][.,][0-9]+[eE]\+?[0-9]+")
 _HEADINGS: Final = ("time", "machine", "event", "platform", "cpu", "mem")
 """Text that each column's heading must contain, ignoring case."""
 
@@ -131,7 +131,7 @@ def _rows(
     for number, line in enumerate(lines_of(path, name, LINE_BYTES_MAX), 1):
         take(line)
         try:
-            fields = _fields(line.removeprefix(b"\xef\xbb\xbf") if number == 1 else line)
+            fields = _fields(line)
             if not any(fields) or (not begun and _is_header(fields)):
                 continue
             event = _event(fields)
@@ -149,26 +149,14 @@ def _fields(line: bytes) -> list[str]:
     long, is not CSV in UTF-8, or has the wrong number of columns."""
     if len(line) > LINE_BYTES_MAX:
         raise ValueError(f"the line is longer than {LINE_BYTES_MAX} bytes")
-    try:
-        text = line.decode()
-    except UnicodeDecodeError as error:
-        raise ValueError(
-            f"byte {line[error.start]:#04x} is not text in UTF-8; save the file in UTF-8"
-        ) from error
-    text = text.rstrip("\r\n")
-    if "\r" in text or "\0" in text:
-        raise ValueError(
-            "there is a control character inside the line; save the file as CSV in UTF-8, with "
-            "line ends as on Linux or Windows"
-        )
+    text = text_of(line).rstrip("\n")
+    if "\n" in text:
+        raise ValueError("it contains a CR. Save the file with line ends as on Linux or Windows")
     try:
         fields = next(csv.reader([text], strict=True, skipinitialspace=True), [])
     except csv.Error as error:
         raise ValueError(f"a quotation mark is unmatched or misplaced ({error})") from error
     if len(fields) != len(COLUMNS) and any(fields):
-        for mark, marks in ((";", "semicolons"), ("\t", "tabs"), ("|", "vertical bars")):
-            if text.count(mark) == len(COLUMNS) - 1:
-                raise ValueError(f"the columns are separated by {marks}; save them with commas")
         raise ValueError(
             f"{len(fields)} columns instead of {len(COLUMNS)} ({', '.join(COLUMNS)}) in "
             f"{text[:80]!r}"
@@ -196,9 +184,7 @@ def _event(fields: list[str]) -> Event:
         ("machine id", machine, _MACHINE),
     ):
         if not pattern.fullmatch(value):
-            rounded = _ROUNDED.fullmatch(value)
-            why = ": a spreadsheet has rounded it, so export the original again" if rounded else ""
-            raise ValueError(f"{name} {value!r} is not a whole number{why}")
+            raise ValueError(f"{name} {value!r} is not a whole number")
     for name, value in (("cpus", cpus), ("memory", memory)):
         if value and not _NUMBER.fullmatch(value):
             raise ValueError(f"{name} {value!r} is not a number such as 0.25")

@@ -12,7 +12,6 @@ from typing import Final
 
 from trex_paxos.dashboard.keyfiles.values import EXPANDED_CHARS_MAX, FileFaultError
 
-_LINE_END: Final = r"\r\n?"
 _GAP: Final = re.compile(r"\s*(?:#.*\s*)*")
 _NAME: Final = re.compile(r"(?:export[ \t]+)?([\w./-]+)[ \t]*=")
 _QUOTED: Final = re.compile(
@@ -30,7 +29,6 @@ _JAVA_ESCAPES: Final = {"n": "\n", "r": "\r", "t": "\t", "f": "\f"}
 def env(text: str) -> Iterator[tuple[str, str]]:
     """The names and values of a ``.env`` file. ``${NAME}`` stands for the value from an earlier
     line. Raises :class:`FileFaultError` for invalid syntax or an unknown variable."""
-    text = re.sub(_LINE_END, "\n", text)
     known: dict[str, str] = {}
     at = expanded = 0
 
@@ -74,7 +72,7 @@ def env(text: str) -> Iterator[tuple[str, str]]:
 def properties(text: str) -> Iterator[tuple[str, str]]:
     """The keys and values of a ``.properties`` file, as ``java.util.Properties`` reads them. Raises
     :class:`FileFaultError` for a section heading or an invalid escape."""
-    lines = enumerate(re.sub(_LINE_END, "\n", text).split("\n"), 1)
+    lines = enumerate(text.split("\n"), 1)
     for number, first in lines:
         parts = [first.lstrip(_BLANKS)]
         if parts[0][:1] in ("", "#", "!"):

@@ -11,7 +11,6 @@ unchanged.
 from __future__ import annotations
 
 import base64
-import codecs
 import json
 import re
 import tomllib
@@ -19,7 +18,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path, PurePath
 from typing import Final, TypeAlias
 
-from trex_paxos.core.cluster import explain_syntax
 from trex_paxos.core.metadata.commands import CONFIG_KEYS_MAX, KEY_BYTES_MAX, text_or_bytes
 from trex_paxos.dashboard.keyfiles import env_properties
 from trex_paxos.dashboard.keyfiles.values import Bare, Table
@@ -31,6 +29,7 @@ from trex_paxos.runtime.files import (
     input_name,
     read_file,
     syntax_of,
+    text_of,
 )
 
 FORMATS: Final = ("toml", "json", "yaml")
@@ -44,21 +43,6 @@ _ASK_FORMAT: Final = "Specify the format with --format: toml, json, yaml, env or
 _JSON_WORD: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?|true|false")
 _RESPELLED: Final = re.compile(r"=[ \t]*(\+\d+|0[xob]\w+|[+-]?\d+_[\d_]+|-0)(?![\w.])")
 """Matches a whole number whose spelling the TOML parser does not keep."""
-_MARKS: Final = (
-    (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
-"""Byte-order marks, and their encodings."""
-_UNSEEN: Final = {
-    "\xa0": "There is a no-break space (U+00A0) near it. Use an ordinary space",
-    r"(?m)^ *\t": "There is a tab before the text. In YAML, indent with spaces",
-    r"\r[^\n]": "Its lines end with CR alone. Save it with LF",
-    r"(?m)^```": "Remove the lines with ```",
-}
-_UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
-_START_BYTES: Final = 4096
-"""The number of leading bytes that decide whether a file is text."""
 _BYTES: Final = frozenset({"value", "value_base64"})
 """The names in a table that stands for a binary value."""
 _ETCD: Final = frozenset({"header", "kvs"})
@@ -77,41 +61,12 @@ def read_text(file: Path, bytes_max: int = FILE_BYTES_MAX) -> tuple[str, str]:
     """Return the name of ``file`` for messages, and the text. Raises :class:`FileFaultError` if the
     file cannot be read, has more than ``bytes_max`` bytes, or is not text."""
     name = input_name(file)
-
-    def check(start: bytes) -> None:
-        if (bytes(3) if start.startswith(_UTF_16) else bytes(1)) in start[:_START_BYTES]:
-            raise FileFaultError(f"{name} is not text: it contains NUL bytes. Save it in UTF-8")
-
     try:
-        return name, text_of(read_file(file, bytes_max, check), name)
+        return name, text_of(read_file(file, bytes_max))
     except OSError as error:
         raise FileFaultError(f"{name} cannot be read: {error.strerror or error}") from error
-
-
-def text_of(data: bytes, name: str) -> str:
-    """Decode a file as UTF-8, or as a byte-order mark says. ``name`` names the file in messages.
-    Raises :class:`FileFaultError` for bytes that are not valid in that encoding."""
-    encoding = "utf-8"
-    for mark, marked in _MARKS:
-        if data.startswith(mark):
-            data, encoding = data[len(mark) :], marked
-            break
-    try:
-        return data.decode(encoding)
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise FileFaultError(
-            f"{name}, line {line}: byte {data[error.start]:#04x} is not text in "
-            f"{encoding[:6].upper()}. Save the file in UTF-8"
-        ) from error
-
-
-def is_utf_16(data: bytes) -> bool:
-    """True if ``data`` is UTF-16 text with a byte-order mark."""
-    try:
-        return data.startswith(_UTF_16) and text_of(data, "") != ""
-    except FileFaultError:
-        return False
+    except ValueError as error:
+        raise FileFaultError(f"{name}: {error}") from error
 
 
 def from_base64(text: object, name: str) -> str | bytes:
@@ -161,24 +116,13 @@ def read(
     except RecursionError as error:
         raise FileFaultError(f"{name}: {TOO_DEEP}") from error
     except ValueError as error:  # includes the parsers' errors
-        raise FileFaultError(f"{name}: {error}{_unseen_cause(text, str(error))}") from error
+        raise FileFaultError(f"{name}: {error}") from error
     if empty:
         remark(
             f"{name}: these tables are empty, so no key is stored for them: {listed(empty)}. To "
             'store one, write "{}" in quotes'
         )
     return values
-
-
-def _unseen_cause(text: str, fault: str) -> str:
-    """A hint at a cause that is easy to miss in an editor, such as a no-break space, in or just
-    before the line that the message ``fault`` names. Empty if there is no such cause.
-    """
-    if (found := re.search(r"\bline (\d+)", fault)) is None:
-        return ""
-    number = int(found[1])
-    near = "\n".join(text.split("\n", number)[max(0, number - 2) : number]) + "\n"
-    return next((f". {why}" for sign, why in _UNSEEN.items() if re.search(sign, near)), "")
 
 
 def _merged(documents: Iterable[object], empty: list[str]) -> Values:
@@ -294,12 +238,7 @@ def _json_text(value: object, key: str) -> str:
 
 def _toml(text: str) -> Table:
     check_toml(text, TOML_PARTS_MAX)
-    try:
-        return Table(tomllib.loads(text, parse_float=Bare).items())
-    except tomllib.TOMLDecodeError as error:
-        why = explain_syntax(error, text)
-        plain = why.replace("Cannot overwrite a value", "a key appears twice")
-        raise FileFaultError(plain) from error
+    return Table(tomllib.loads(text, parse_float=Bare).items())
 
 
 def _surely_toml(text: str) -> Table:
@@ -331,19 +270,9 @@ def _surely_toml(text: str) -> Table:
 
 def _json(text: str) -> object:
     check_depth(text)
-    try:
-        found = json.loads(
-            text, object_pairs_hook=Table, parse_int=Bare, parse_float=Bare, parse_constant=Bare
-        )
-    except json.JSONDecodeError as error:
-        why, line = explain_syntax(error, text), error.lineno
-        before = text[: error.pos].rstrip()
-        if text.startswith(("//", "/*", "#"), error.pos):
-            why = f"line {line} has a comment, which JSON does not allow. Remove it"
-        elif before.endswith(",") and text.startswith(("}", "]"), error.pos):
-            line = before.count("\n") + 1
-            why = f"line {line} has a trailing comma, which JSON does not allow. Remove it"
-        raise ValueError(why) from error
+    found = json.loads(
+        text, object_pairs_hook=Table, parse_int=Bare, parse_float=Bare, parse_constant=Bare
+    )
     return _top(found)
 
 

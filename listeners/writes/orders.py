@@ -50,6 +50,7 @@ from trex_paxos.listeners.writes.parameters import (
     ValueWrite,
     WriteAnswer,
 )
+from trex_paxos.runtime.files import text_of
 from trex_paxos.runtime.http.errors import Failure, RefusedError
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client.marked import keeping_marks
@@ -145,7 +146,7 @@ def put_member(
     if found and (marks := marks_of(found)) and not headers.none_match:
         # A state that was only copied from a GET, with the marks, is no operator's wish.
         copied = marks_of(replace(found, attributes=new.attributes))
-        is_given = "state" in msgspec.json.decode(body.decode("utf-8-sig") or "{}")
+        is_given = "state" in msgspec.json.decode(text_of(body) or "{}")
         state = new.state if is_given and not (copied and copied.state == new.state) else None
         if is_given and state is None and new.state == "up" and marks.set_state:
             raise RefusedError(
@@ -182,9 +183,11 @@ def txn(_about: AnyWrite, _headers: OnceHeaders, body: bytes) -> Order:
     did not hold: then the first `result` is false, and `else` was done.
     """
     try:
-        asked = read_txn(body.decode("utf-8-sig"), "the body")
-    except (FileError, UnicodeDecodeError) as error:
+        asked = read_txn(text_of(body), "the body")
+    except FileError as error:
         raise RefusedError(400, "invalid", f"{error}. Nothing was sent") from error
+    except ValueError as error:
+        raise RefusedError(400, "invalid", f"the body: {error}. Nothing was sent") from error
 
     def shown(done: Done) -> object:
         assert isinstance(done, TxnDone)

@@ -49,7 +49,7 @@ def test_another_way_to_save_it_changes_no_member(file, old, new):
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "cp1252"])
 def test_another_encoding_is_named(file, encoding):
     file.write_bytes(f"# café\n{SAMPLE}".encode(encoding))
-    assert "Save it again as UTF-8" in fault(file)
+    assert "Save it as UTF-8" in fault(file)
 
 
 @pytest.mark.parametrize(
@@ -69,9 +69,7 @@ def test_another_encoding_is_named(file, encoding):
         ("http =", "history = false\nhttp =", "history: False is not valid here"),
         ("id =", "zone =", "id is missing"),
         ('"2m"', "2m", "line 9"),
-        ('"5s"', "5s", "in quotes"),
         ("then =", "check =", "`check` does not mention $TREX_FILE"),
-        ('"2m"', "\u201c2m\u201d", r"\u201c"),
         ('"2m"', '"2 min"', "grace: '2 min' is not a valid duration"),
         ('"2m"', "0", "> 0"),
         ('"2m"', '"2m"\nstrict = true', "cannot have a grace period"),

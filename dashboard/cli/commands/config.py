@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -96,17 +97,13 @@ def config_put(
 
 
 def _given(value: str | None, file: Path | None) -> str | bytes | None:
-    """VALUE or the content of --file, byte for byte. Warns if the value is text in UTF-16. None if
+    """VALUE or the content of --file, byte for byte. Warns if it begins like UTF-16. None if
     neither is given."""
     given = given_value("VALUE", value, file)
-    if not isinstance(given, bytes):
-        return given
-    from trex_paxos.dashboard.keyfiles.formats import is_utf_16
-
-    if is_utf_16(given):
+    if isinstance(given, bytes) and given.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         typer.echo(
-            "VALUE is text in UTF-16, so it is stored as raw bytes and clients will not read it "
-            "as text. To store text, save the file in UTF-8",
+            "VALUE begins like text in UTF-16. It is stored as raw bytes, and clients will not "
+            "read it as text. To store text, save the file as UTF-8",
             err=True,
         )
     return given

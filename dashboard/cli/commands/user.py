@@ -163,9 +163,7 @@ def user_remove(name: Name, file: File) -> None:
 
 
 def _read_password() -> bytes:
-    text = given_text("the password", "-") or ""
-    text = text.removeprefix("\N{BYTE ORDER MARK}")  # some editors begin a file with this
-    text = text.removesuffix("\n").removesuffix("\r")
+    text = (given_text("the password", "-") or "").removesuffix("\n")
     if not text or "\n" in text:
         end(USAGE, "--password-stdin needs the password on standard input, as one line")
     return text.encode()

@@ -85,7 +85,7 @@ class ClusterFile:
         """Read a file, by default the operator's."""
         if not path.exists():
             raise RepairError(f"{path} is missing. Put your copy of {path.parent} back.")
-        return cls(path.read_text(encoding="utf-8"))
+        return cls(path.read_text(encoding="utf-8-sig"))
 
     def save(self) -> None:
         """Make this the operator's cluster file."""

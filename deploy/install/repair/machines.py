@@ -59,7 +59,7 @@ def read() -> list[Delivery]:
     """The list. A later line replaces an earlier one for the same host and credentials."""
     if not PATH.exists():
         _create()
-    parsed = filter(None, map(_parse, PATH.read_text(encoding="utf-8").splitlines()))
+    parsed = filter(None, map(_parse, PATH.read_text(encoding="utf-8-sig").splitlines()))
     return list({(each.host, each.name): each for each in parsed}.values())
 
 
@@ -68,7 +68,7 @@ def record(delivery: Delivery) -> None:
     with (files.HOME / ".machines.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if delivery not in read() and not VOTER_NAME.fullmatch(delivery.name):
-            files.write(PATH, f"{PATH.read_text(encoding='utf-8').rstrip()}\n{_line(delivery)}")
+            files.write(PATH, f"{PATH.read_text(encoding='utf-8-sig').rstrip()}\n{_line(delivery)}")
 
 
 def deliverable(deliveries: Sequence[Delivery] | None = None) -> list[Delivery]:
@@ -110,7 +110,7 @@ def review(voters: Collection[Voter], deliveries: Sequence[Delivery], *, asks: b
 
 def _forget(hosts: set[str]) -> None:
     if hosts:
-        lines = PATH.read_text(encoding="utf-8").splitlines()
+        lines = PATH.read_text(encoding="utf-8-sig").splitlines()
         marked = (
             f"# left out: {line}" if (each := _parse(line)) and each.host in hosts else line
             for line in lines

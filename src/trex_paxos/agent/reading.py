@@ -33,7 +33,7 @@ from trex_paxos.core.addresses import is_loopback, split_port
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.request_errors import Rejected
 from trex_paxos.core.stream.roster import NAME_BYTES_MAX
-from trex_paxos.runtime.files import how_to_read, read_regular
+from trex_paxos.runtime.files import how_to_read, read_regular, text_of
 from trex_paxos.voters.client.holding.options import seconds_in
 from trex_paxos.voters.client.holding.probes import parse_url
 
@@ -99,6 +99,7 @@ def guess_name(path: Path) -> str:
     files = sorted(path.glob("[!.]*.toml")) if os.path.isdir(path) else [path]  # noqa: PTH112
     for file in files:
         with suppress(OSError, ValueError):
+            # Not text_of: the fault may be a single byte that is not UTF-8.
             text = read_regular(file)[0].decode("utf-8-sig", errors="replace")
             top = re.split(r"(?m)^\s*\[", text)[0]
             if line := re.search(r"(?m)^\s*name\s*=[^\r\n]*", top):
@@ -107,22 +108,13 @@ def guess_name(path: Path) -> str:
 
 
 def _parsed(file: Path) -> dict[str, Any]:
-    text = re.sub("\r\n?", "\n", read_regular(file)[0].decode("utf-8-sig", errors="replace"))
-    if "\N{REPLACEMENT CHARACTER}" in text or "\0" in text:
-        raise ValueError("it is not UTF-8 text. Save it again as UTF-8")
+    text = text_of(read_regular(file)[0])
     if not text.strip():  # a failed copy must not deregister all members
         raise ValueError("the file is empty. If that is intended, add a comment to it")
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        message = f"the file is not valid TOML: {error}"
-        if number := re.search(r"line (\d+)", message):  # escapes show curly quotes and odd spaces
-            line = text.split("\n")[int(number[1]) - 1]
-            message += f": {line!a:.120}"
-        advice = (
-            'Write each key only once, and put strings and durations in quotes, as in: grace = "2m"'
-        )
-        raise ValueError(f"{message}. {advice}") from error
+        raise ValueError(f"the file is not valid TOML: {error}") from error
 
 
 def _add(settings: Settings, file: Path) -> None:

@@ -15,7 +15,7 @@ from trex_paxos.render.options import RenderError
 from trex_paxos.render.origins import Absent, TracingSandbox
 from trex_paxos.render.parsing import NUMBERS, PARSERS, uses_parsers
 from trex_paxos.render.words import FILTERS, UnsafeText
-from trex_paxos.runtime.files import read_file
+from trex_paxos.runtime.files import read_file, text_of
 
 TEMPLATE_BYTES_MAX: Final = 4 << 20
 NAMES: Final = ("members", "serving", "rings", "config", "keys", "var")
@@ -108,8 +108,8 @@ def check_names(path: Path) -> None:
 def read_source(path: Path) -> str:
     """The text of the template at ``path``. Raises :class:`RenderError`."""
     try:
-        return read_file(path, TEMPLATE_BYTES_MAX).decode("utf-8-sig")
+        return text_of(read_file(path, TEMPLATE_BYTES_MAX))
     except OSError as error:
         raise RenderError(f"{path} cannot be read: {error.strerror or error}") from error
-    except UnicodeDecodeError:
-        raise RenderError(f"{path} is not text in UTF-8") from None
+    except ValueError as error:
+        raise RenderError(f"{path}: {error}") from error

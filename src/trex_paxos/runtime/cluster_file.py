@@ -1,12 +1,8 @@
-"""Finding and reading a cluster file, and finding the credentials beside that file.
-
-A byte-order mark and Windows line ends are accepted: editors put them there.
-"""
+"""Finding and reading a cluster file, and finding the credentials beside that file."""
 
 from __future__ import annotations
 
 import os
-import re
 from pathlib import Path
 from typing import Final, TypeAlias
 
@@ -19,6 +15,7 @@ from trex_paxos.runtime.files import (
     input_name,
     is_stream,
     read_file,
+    text_of,
 )
 
 ADMIN: Final = "admin"
@@ -48,7 +45,7 @@ def read_cluster(
         return _piped[file]
     name = input_name(file)
     try:
-        text = re.sub("\r\n?", "\n", read_file(file, SETTINGS_BYTES_MAX).decode("utf-8-sig"))
+        text = text_of(read_file(file, SETTINGS_BYTES_MAX))
         check_depth(text)
     except OSError as error:
         advice = "Specify it with --config or TREX_CONFIG, or create one with `trex init`"
@@ -57,8 +54,6 @@ def read_cluster(
         raise ConfigError(
             f"cannot read the cluster file {name}: {error.strerror}. {advice}"
         ) from error
-    except UnicodeDecodeError as error:
-        raise ConfigError(f"{name} is not UTF-8 text. Save it again as UTF-8") from error
     except ValueError as error:
         raise ConfigError(f"{name}: {error}") from error
     if is_stream(file):

@@ -111,6 +111,15 @@ def read_regular(path: Path) -> tuple[bytes, os.stat_result]:
     return data, status
 
 
+def text_of(data: bytes) -> str:
+    """The text of a user's file, without a byte-order mark and with Unix line ends. Raises
+    ``ValueError`` if ``data`` is not UTF-8."""
+    if b"\0" not in data:  # ASCII text in UTF-16 is valid UTF-8, with a NUL beside each character
+        with suppress(UnicodeDecodeError):
+            return data.decode("utf-8-sig").replace("\r\n", "\n").replace("\r", "\n")
+    raise ValueError("it is not UTF-8 text. Save it as UTF-8 (PowerShell 5's `>` writes UTF-16)")
+
+
 def read_ahead(*paths: Path) -> bool:
     """Read the small files ``paths`` and drop their content, so that the next reader finds them in
     the kernel's cache and need not wait for the disk. Always True: that reader meets the errors."""

@@ -458,7 +458,7 @@ def test_a_value_that_is_not_text(fake, tmp_path):
         assert "(8 bytes, not text)" in Ran("config", *verb).out
     put = {"put": {"key": "k", "value_base64": "/w=="}}
     asked = {"compare": [{"config": "k", **shown}], "then": [{"get": {"key": "k"}}, put]}
-    ran = Ran("txn", "-", "--json", stdin=json.dumps(asked).encode("utf-16"))
+    ran = Ran("txn", "-", "--json", stdin=json.dumps(asked).encode())
     assert ran.rows[1]["result"] == Ran("config", "get", "new", "--json").rows[0] | {
         "key": "k", "slot": ran.rows[1]["result"]["slot"],
     }  # fmt: skip
@@ -469,7 +469,7 @@ def test_a_value_that_is_not_text(fake, tmp_path):
 
 def test_a_file_in_utf_16_is_kept_and_said_to_be_no_text(fake):
     fake.machine.apply(fake.slot, encode_command(LevelRaise(3)))
-    for value, warned in (("text".encode("utf-16"), True), (b"\xff\xfe\0", False)):
+    for value, warned in (("text".encode("utf-16"), True), (b"\xff\0", False)):
         ran = Ran("config", "put", "k", "-", stdin=value)
         assert ran.code == 0 and ("UTF-16" in ran.err) == warned
         assert Ran("config", "get", "--raw", "k").bytes == value

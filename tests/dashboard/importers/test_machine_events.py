@@ -120,14 +120,14 @@ def test_rows_become_commands_as_the_file_says():
         (b"0,5,3,x,0.5,1\n", "event type '3'"),
         (b"0,5,0,x,half,1\n", "cpus 'half'"),
         (b"0,5,0,x,1,1 GB\n", "memory '1 GB'"),
-        (b"5.612E+09,5,0,x,1,1\n", "rounded"),
+        (b"5.612E+09,5,0,x,1,1\n", "not a whole number"),
         (b"0,5,0,x,1,\xd9\xa1\n", "memory"),
-        (b"0;5;0;x;0,5;0,25\n", "semicolons"),
-        (b"0\t5\t0\tx\t0.5\t0.25\n", "tabs"),
+        (b"0;5;0;x;0,5;0,25\n", "3 columns instead of 6"),
+        (b"0\t5\t0\tx\t0.5\t0.25\n", "1 columns instead of 6"),
         (b'0,5,0,"x,0.5,0.25\n', "quotation mark"),
-        (b"0,5,0,x,0.5,1\r0,6,0,x,0.5,1\r", "control character"),
+        (b"0,5,0,x,0.5,1\r0,6,0,x,0.5,1\r", "contains a CR"),
         (b"0,5,0," + b"x" * 5000 + b",1,1\n", "longer than"),
-        (b"0,5,0,\xff,1,1\n", "0xff is not text in UTF-8"),
+        (b"0,5,0,\xff,1,1\n", "not UTF-8 text"),
     ],
 )
 def test_a_malformed_row_is_refused_with_the_reason(line, why):
@@ -283,14 +283,14 @@ def test_a_file_is_read_as_people_and_spreadsheets_save_it(saved, tmp_path):
     [
         (("\ufeff" + ROWS.decode()).encode("utf-16-le"), "UTF-16"),
         (("\ufeff" + ROWS.decode()).encode("utf-16-be"), "UTF-16"),
-        (ROWS.decode().encode("utf-16-le"), "line 1: there is a control character"),
-        (b"PK\x03\x04" + ROWS, "spreadsheet"),
-        (bz2.compress(ROWS), "bzip2"),
+        (ROWS.decode().encode("utf-16-le"), "line 1: it is not UTF-8"),
+        (b"PK\x03\x04" + ROWS, "line 1: time 'PK"),
+        (bz2.compress(ROWS), "not UTF-8"),
         (b"Machines of 2011\n" + ROWS, "line 1: 1 columns instead of 6"),
         (b"machine ID,timestamp,event type,platform ID,CPUs,Memory\n" + ROWS, "'machine ID'"),
     ],
 )
-def test_what_a_file_is_instead_is_named(saved, why, tmp_path):
+def test_a_file_of_another_kind_is_refused(saved, why, tmp_path):
     path = tmp_path / "x.csv"
     path.write_bytes(saved)
     with pytest.raises(ImportRefusedError, match=why):

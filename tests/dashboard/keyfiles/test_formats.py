@@ -1,5 +1,4 @@
-"""Files of configuration keys: what is written is read back unchanged, in every format and
-encoding."""
+"""Files of configuration keys: what is written is read back unchanged, in every format."""
 
 from __future__ import annotations
 
@@ -13,6 +12,7 @@ from hypothesis import strategies as st
 from trex_paxos.core.metadata.commands import text_or_bytes
 from trex_paxos.dashboard.keyfiles import consul_etcd, formats
 from trex_paxos.dashboard.keyfiles.formats import FileFaultError
+from trex_paxos.runtime.files import text_of
 
 EXPORTS = Path(__file__).parents[1] / "exports"
 """What ``etcdctl get --prefix "" -w json`` wrote; its version is in the name of the file."""
@@ -40,10 +40,8 @@ def test_what_is_written_reads_as_it_was_however_it_is_saved(values):
             text.encode(),
             text.removesuffix("\n").encode(),
             windows.encode("utf-8-sig"),
-            windows.encode("utf-16"),
-            b"\xfe\xff" + text.encode("utf-16-be"),
         ):
-            assert read(formats.text_of(saved, "the file"), format_) == values, (format_, saved)
+            assert read(text_of(saved), format_) == values, (format_, saved)
 
 
 def test_an_editor_that_removes_blanks_at_the_end_of_lines_changes_no_value():
@@ -116,7 +114,7 @@ def test_bytes_are_a_table_without_a_value_and_any_other_is_the_beginning_of_key
         ("json", '{"a": {"b": 1}, "a": {"c": 2}}', "'a' appears twice"),
         ("yaml", "a: 1\nb: 2\na: 3\n", "'a' appears twice"),
         ("toml", '"a/b" = 1\na.b = 2', "'a/b' appears twice"),
-        ("toml", "a = 1\na = 2\nb = 3", "a key appears twice (at line 2"),
+        ("toml", "a = 1\na = 2\nb = 3", "(at line 2"),
         ("yaml", "a:\nb: 1", "'a' has no value"),
         ("json", '{"a": null}', "'a' has no value"),
         ("json", '{"a": [{"b": 1, "b": 2}]}', "a name appears twice in a table of 'a'"),
@@ -132,8 +130,8 @@ def test_bytes_are_a_table_without_a_value_and_any_other_is_the_beginning_of_key
         ("env", 'A="pa$word"', "single quotes"),
         ("env", 'A="x" y', "the quotes do not enclose"),
         ("env", 'A="x\nB=1', "the quotes do not enclose"),
-        ("yaml", "a:\n\tb: 1", "indent with spaces"),
-        ("toml", "a\xa0= 1", "no-break space"),
+        ("yaml", "a:\n\tb: 1", "line 2"),
+        ("toml", "a\xa0= 1", "line 1, column 2"),
         ("env", "A=1\nA=2", "'A' appears twice"),
         ("env", "A=xxxxxxxx\n" + "A=${A}${A}${A}${A}\n" * 13, "variables expand to too much"),
         ("properties", "a=C:\\users", "line 1: \\u needs four"),
@@ -145,11 +143,6 @@ def test_bytes_are_a_table_without_a_value_and_any_other_is_the_beginning_of_key
         ("toml", "a = 2026-12-22", "'a' is a date"),
         ("json", '{"": 1}', "a key in it is empty"),
         ("json", '{"a": "\\ud800"}', "half a character"),
-        ("json", '{"a": "http://b", // why\n"c": 1}', "line 1 has a comment"),
-        ("json", '{\n/* why */ "a": 1}', "line 2 has a comment"),
-        ("json", '# why\n{"a": 1}', "line 1 has a comment"),
-        ("json", '{"a": 1,\n}', "trailing comma"),
-        ("json", '{"a": [1, ]}', "trailing comma"),
         ("json", '{"a": "//,]" "b": 1}', "Expecting ',' delimiter"),
         ("json", "[]", "trex config import"),
         ("json", '{"header": {}, "kvs": []}', "trex config import"),
@@ -215,7 +208,7 @@ two"
 G=${A}/C:\new
 H=''
 I= # comment"""
-    assert read(text.replace("\n", end), "env") == {
+    assert read(text_of(text.replace("\n", end).encode()), "env") == {
         "A": "+49", "B": "x#y z", "C": "", "D": r"$A \n", "E": 'one\ntwo "+49" $ \\d',
         "F": "one\ntwo", "G": r"+49/C:\new", "H": "", "I": "",
     }  # fmt: skip
@@ -231,7 +224,7 @@ d one, \
     two\\
 e\ f\=g==\u00e9\ud83e\udd96\t
 alone"""
-    assert read(text.replace("\n", end), "properties") == {
+    assert read(text_of(text.replace("\n", end).encode()), "properties") == {
         "a.b": "0x1F # no comment", "c": '"${x}"', "d": "one, two\\", "e f=g": "=é🦖\t",
         "alone": "",
     }  # fmt: skip
@@ -240,11 +233,6 @@ alone"""
 def test_a_file_without_a_known_name_is_toml_if_it_can_mean_nothing_else():
     assert read('a = 1\nb = "x"\nc = [1, 2]', None) == {"a": "1", "b": "x", "c": "[1,2]"}
     assert read('"a.b" = "=+1"\n[c]\nd = +1.5', None) == {"a.b": "=+1", "c/d": "+1.5"}
-
-
-def test_text_in_another_encoding_is_refused_with_its_line():
-    with pytest.raises(FileFaultError, match="x, line 2: byte 0xe4 is not text in UTF-8"):
-        formats.text_of("a = 1\nb = 'ä'".encode("latin-1"), "x")
 
 
 @pytest.mark.parametrize(

@@ -41,7 +41,7 @@ from trex_paxos.runtime.credentials import (
     tls_fault,
     tls_trouble,
 )
-from trex_paxos.runtime.files import read_regular
+from trex_paxos.runtime.files import read_regular, text_of
 from trex_paxos.runtime.net.tls_streams import open_plain, open_tls
 from trex_paxos.runtime.tls_chains import verified_certificates
 
@@ -115,7 +115,7 @@ def _cluster_of(folder: Path) -> bytes:
     """The id of the cluster that the certificate in ``folder`` names, so that no cluster file is
     needed. Empty if the certificate cannot be read or names no cluster."""
     with suppress(OSError, ValueError):  # Credentials says what is wrong with the file
-        text = read_regular(folder / CERTIFICATE_FILE)[0].decode()
+        text = text_of(read_regular(folder / CERTIFICATE_FILE)[0])
         if found := _CLUSTER.search(ssl.PEM_cert_to_DER_cert(text.strip())):
             return _id_in(found)
     return b""

@@ -55,7 +55,7 @@ def enabled(*prefixes: str) -> list[str]:
 def cluster_id_in(directory: Path) -> str:
     """The id in the directory's cluster file, even if other lines are corrupt. Empty if none."""
     try:
-        text = (directory / "cluster.toml").read_text(encoding="utf-8", errors="replace")
+        text = (directory / "cluster.toml").read_text(encoding="utf-8-sig", errors="replace")
     except FileNotFoundError:
         return ""
     found = re.search(r"""^\s*cluster_id\s*=\s*["'](\w+)""", text, re.MULTILINE)

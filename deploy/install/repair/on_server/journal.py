@@ -32,7 +32,7 @@ NEW_JOURNAL_BYTES: Final = 48 << 20
 
 def _own_cluster_file() -> dict[str, Any]:
     try:
-        return tomllib.loads((ETC / "cluster.toml").read_text(encoding="utf-8"))
+        return tomllib.loads((ETC / "cluster.toml").read_text(encoding="utf-8-sig"))
     except (OSError, ValueError):
         return {}
 
@@ -50,7 +50,7 @@ def _text_in_use(text: str, voter: int) -> str:
     own = _own_cluster_file()
     is_listed = any(each.get("id") == voter for each in own.get("voters", ()))
     if is_listed and own.get("cluster_id") == tomllib.loads(text)["cluster_id"]:
-        return (ETC / "cluster.toml").read_text(encoding="utf-8")
+        return (ETC / "cluster.toml").read_text(encoding="utf-8-sig")
     return text
 
 
@@ -107,7 +107,7 @@ def examine_old(voter: int) -> dict[str, object] | None:
     """The journal that the server's own cluster file gives a voter, and its last slot, if any."""
     if not any(each.get("id") == voter for each in _own_cluster_file().get("voters", ())):
         return None
-    text = (ETC / "cluster.toml").read_text(encoding="utf-8")
+    text = (ETC / "cluster.toml").read_text(encoding="utf-8-sig")
     directory, journal = directories(text, voter)
     state, slot = _journal_state(text, voter, directory, journal)
     return None if state == "missing" else {"journal": str(journal), "slot": slot}

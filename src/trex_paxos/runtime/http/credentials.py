@@ -19,7 +19,7 @@ from trex_paxos.core.credentials import why_exposed
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.runtime.aio.disk_calls import DiskPoll, ask_disk
 from trex_paxos.runtime.credentials import Credentials, date, read_folder, trust_also
-from trex_paxos.runtime.files import read_ahead
+from trex_paxos.runtime.files import read_ahead, text_of
 from trex_paxos.runtime.http.authorities import LOG, Authorities
 from trex_paxos.runtime.http.current import read_current, stamp_of
 from trex_paxos.runtime.http.ruled_callers import RuledCallers
@@ -54,7 +54,11 @@ class Tokens:
             raise ConfigError(f"--http-token {file} cannot be read: {error.strerror}") from error
         if why := why_exposed(status.st_mode, status.st_uid, os.getuid()):
             raise ConfigError(f"--http-token {file} must be secret, but {why}")
-        tokens = [line.strip() for line in data.splitlines() if line.strip()]
+        try:
+            lines = text_of(data).encode().splitlines()
+        except ValueError as error:
+            raise ConfigError(f"--http-token {file}: {error}") from error
+        tokens = [line.strip() for line in lines if line.strip()]
         if not tokens or min(map(len, tokens)) < TOKEN_CHARS_MIN:
             raise ConfigError(
                 f"--http-token {file}: each line must hold a token of {TOKEN_CHARS_MIN} characters "
