@@ -39,7 +39,20 @@ def for_generators(document: dict[str, Any]) -> dict[str, Any]:
         taken.add(_letters(title))
         schemas[name] = {"title": title} | _plain(schema)
     components = document["components"] | {"schemas": schemas}
-    return document | {"paths": _with_plain_schemas(document["paths"]), "components": components}
+    paths = _with_plain_schemas(document["paths"])
+    _make_ids_unique(paths)
+    return document | {"paths": paths, "components": components}
+
+
+def _make_ids_unique(paths: dict[str, Any]) -> None:
+    """Rename each of the listener's operations whose id is also the name of a service's method.
+    The methods come last in ``paths``, so they keep their names."""
+    taken = set()
+    for operations in reversed(paths.values()):
+        for operation in operations.values():
+            while operation["operationId"] in taken:
+                operation["operationId"] += "OfTrex"
+            taken.add(operation["operationId"])
 
 
 def _letters(title: str) -> str:

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from trex_paxos.listeners.http.age import AGE_HEADER
+from trex_paxos.listeners.http.operation_ids import OPERATION_IDS
 from trex_paxos.listeners.http.parameters import ReadParameters
 from trex_paxos.runtime.http.errors import JSON, Failure
 from trex_paxos.version import VERSION
@@ -70,7 +71,7 @@ def document(operations: Iterable[Operation]) -> dict[str, object]:
         if each.headers is not None:
             parameters += _parameters("", components[each.headers.__name__], "header")
         described: dict[str, object] = {
-            "operationId": f"{each.method} {each.path}",
+            "operationId": OPERATION_IDS[f"{each.method} {each.path}"],
             "summary": summary,
             "description": more,
             "parameters": parameters,
@@ -83,8 +84,10 @@ def document(operations: Iterable[Operation]) -> dict[str, object]:
         if isinstance(each.body, dict):
             described["requestBody"] = each.body
         elif each.body is not None:
-            schema = by_type[id(each.body)]
-            described["requestBody"] = {"required": True, "content": {JSON: {"schema": schema}}}
+            described["requestBody"] = {
+                "required": bool(components[each.body.__name__].get("required")),
+                "content": {JSON: {"schema": by_type[id(each.body)]}},
+            }
         paths.setdefault(each.path, {})[each.method.lower()] = described
     for each in operations:
         for kind in filter(None, (each.question, each.headers)):
@@ -109,6 +112,8 @@ def _parameters(path: str, question: dict[str, Any], place: str) -> list[dict[st
     for name, schema in question["properties"].items():
         described = dict(schema)
         text = described.pop("description", "")
+        if place == "header":  # a generated client would send the default, which is no valid value
+            described.pop("default", None)
         in_path = f"{{{name}}}" in path
         parameters.append(
             {
