@@ -44,7 +44,7 @@ from trex_paxos.listeners.http.shutdown import ending_with_server
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import SOCKET_FILE, Listener, ListenerStoppedError
 from trex_paxos.listeners.reads import NotReadyError
-from trex_paxos.runtime.http.auth import SQL_PATH
+from trex_paxos.runtime.http.auth import HOLDERS_PATHS, SQL_PATH
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
 from trex_paxos.runtime.http.read_access import ReadAccess
 
@@ -67,7 +67,7 @@ long polls.
 """
 _ANY_TEXT: Final = "trex_text"
 _WRITE: Final = re.compile(
-    r"(PUT|DELETE) .*/v1/(config|members|leases|nodes)/.*"
+    r"(PUT|DELETE) .*/v1/(config|members|leases|nodes|locks|elections|registrations|health)/.*"
     r"|POST .*/v1/(txn|leases|(leases|nodes|answers)/.*)",
     re.DOTALL,
 )
@@ -116,7 +116,7 @@ async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Res
 _OF_STORES: Final = WORK_PATH, BEGIN_PATH, END_PATH, STEP_PATH
 _LIMIT_THEIR_READS: Final = {
     "GET": ("/v1/changes", "/v1/ring/nodes", *(each.path for each in RESOURCES)),
-    "PUT": ("/v1/config/{key}", "/v1/members/{id}", NODE_PATH),
+    "PUT": ("/v1/config/{key}", "/v1/members/{id}", NODE_PATH, *HOLDERS_PATHS),
     "DELETE": ("/v1/config/{key}", "/v1/members/{id}", "/v1/leases/{lease}"),
     "POST": ("/v1/txn", "/v1/leases", "/v1/leases/{lease}/renew", SERVICE_PATH, *_OF_STORES),
 }

@@ -186,6 +186,12 @@ class OfMember(ReadParameters, frozen=True, kw_only=True):
     id: Annotated[str, Meta(description="The id of the member, percent-encoded.")]
 
 
+class OfLock(ReadParameters, frozen=True, kw_only=True):
+    """The parameters for reading one lock or election."""
+
+    name: Annotated[str, Meta(min_length=1, description="The name, percent-encoded.")]
+
+
 class Since(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Which changes to send."""
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import anyio
@@ -17,7 +18,7 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from trex_paxos.add_ons import AddOnModule
-from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member, Row
+from trex_paxos.core.metadata.commands import CLAIM_KINDS, Change, Claim, ConfigEntry, Member, Row
 from trex_paxos.core.metadata.members.change_kinds import kinds_of
 from trex_paxos.core.metadata.members.control import is_abandoned, is_in_grace
 from trex_paxos.core.metadata.members.marks import LEASE, SET_STATE, marks_of
@@ -34,6 +35,7 @@ from trex_paxos.listeners.http.parameters import (
     SLOT_IN_TAG,
     OfGroupKey,
     OfKey,
+    OfLock,
     OfMember,
     OfMembers,
     OfPick,
@@ -366,6 +368,30 @@ def _place(row: Row | None) -> object:
     return row.zone, row.weight, row.tokens
 
 
+def _holders_of(kind: str) -> Resource:
+    """The resource for the holders of a lock or an election, which ``kind`` selects."""
+
+    def content(listener: Listener, about: OfLock, _access: ReadAccess) -> Content:
+        """Read who holds a lock, or leads an election."""
+        claims = listener.state.claims
+        queue = claims.queues.get((kind, about.name))
+        ids = islice(queue.ids, queue.holders) if queue else ()
+        rows = tuple(responses.claim(claims.rows[each]) for each in ids)
+        return responses.HoldersAnswer(listener.applied, rows)
+
+    def touches(_listener: Listener, about: OfLock, _access: ReadAccess) -> Touches:
+        return lambda change: any(
+            isinstance(row, Claim) and row.token and (row.kind, row.name) == (kind, about.name)
+            for row in (change.old, change.new)
+        )
+
+    def needs(_listener: Listener, about: OfLock) -> tuple[str, str]:
+        return about.name, f"the {kind} {about.name!r}"
+
+    path = f"/v1/{kind}s/{{name}}"
+    return Resource(path, OfLock, responses.HoldersAnswer, touches, content, needs)
+
+
 RESOURCES: Final = (
     Resource(
         "/v1/config/{key}",
@@ -434,6 +460,7 @@ RESOURCES: Final = (
         _targets,
         _members_need,
     ),
+    *map(_holders_of, CLAIM_KINDS),
 )
 
 

@@ -281,6 +281,13 @@ class ClaimRow(msgspec.Struct, frozen=True):
     token: int | None
 
 
+class HoldersAnswer(msgspec.Struct, frozen=True):
+    """The `holders` of a lock, or the one leader of an election. Empty if there is none."""
+
+    as_of: AsOf
+    holders: tuple[ClaimRow, ...]
+
+
 class ConfigChange(msgspec.Struct, frozen=True, tag_field="kind", tag="config"):
     """A configuration key changed. `old` is null if it was created, `new` if it was deleted."""
 
@@ -435,16 +442,13 @@ def _row(row: Row | None) -> Entry | MemberRow | LeaseRow | ClaimRow | None:
         case Lease():
             return LeaseRow(row.id, row.ttl_ms)
         case Claim():
-            return ClaimRow(
-                row.id,
-                row.kind,
-                row.name,
-                row.value,
-                row.lease,
-                row.shared,
-                row.permits,
-                row.token or None,
-            )
+            return claim(row)
+
+
+def claim(row: Claim) -> ClaimRow:
+    """A request for a lock or an election, as it is shown."""
+    fields = row.kind, row.name, row.value, row.lease, row.shared, row.permits
+    return ClaimRow(row.id, *fields, row.token or None)
 
 
 _CHANGES: Final[dict[str, Callable[[str, Any, Any], ChangeShown]]] = {

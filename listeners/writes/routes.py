@@ -26,6 +26,8 @@ from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.writes import orders, receipts
 from trex_paxos.listeners.writes.calls import CallRoute
+from trex_paxos.listeners.writes.holders import Holders
+from trex_paxos.listeners.writes.locks import LockRoutes
 from trex_paxos.listeners.writes.once import OnceOnly, keyed_request
 from trex_paxos.listeners.writes.orders import Order, Receipt
 from trex_paxos.listeners.writes.parameters import (
@@ -44,6 +46,7 @@ from trex_paxos.listeners.writes.parameters import (
     WriteAnswer,
     headers_of,
 )
+from trex_paxos.listeners.writes.registrations import RegistrationRoutes
 from trex_paxos.listeners.writes.rights import check_role
 from trex_paxos.listeners.writes.sender import WriteSender
 from trex_paxos.listeners.writes.writer import FolderWriter
@@ -251,6 +254,8 @@ async def open_writes(listener: Listener, setup: HttpSetup) -> AsyncIterator[Wri
             reports = await stack.enter_async_context(anyio.create_task_group())
             stack.callback(reports.cancel_scope.cancel)
             served = WriteService(sender, once, setup.cluster.cluster_id).served()
+            holders = Holders(sender, setup.cluster.timing.lease_drift_ms)
+            served += LockRoutes(holders).served() + RegistrationRoutes(holders).served()
             if has_add_on("node"):
                 served += node_routes.NodeRoutes(sender, reports).served()
             writes = Writes(sender.watch, served, writer.state)

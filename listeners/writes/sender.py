@@ -45,6 +45,7 @@ from trex_paxos.listeners.writes.parameters import REQUEST_S
 from trex_paxos.listeners.writes.receipts import KEPT_S
 from trex_paxos.listeners.writes.rights import command_for, shared_prefixes
 from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.voters.client.holding.old_voters import check_voters
 from trex_paxos.voters.driver.driver import Driver, grant_held_by, submit_for
 
 APPLIED_S: Final = 1.0
@@ -181,6 +182,13 @@ class WriteSender:
         if not alive:
             raise no_lease(lease_id)
         return lease
+
+    async def check_grace_period(self, member_id: str, wait_s: float) -> None:
+        """Raise :class:`RefusedError` (409) if a voter is too old for a member's grace period."""
+        try:
+            await check_voters(self._driver(), member_id, wait_s)
+        except TrexError as error:
+            raise _refusal(error) from None
 
     def _driver(self) -> Driver:
         if self.driver is None:

@@ -7,6 +7,8 @@ import itertools
 import json
 from contextlib import asynccontextmanager
 
+from msgspec.structs import replace
+
 from tests.listeners.web import Answer, Web, listening
 from trex_paxos import open_listener
 from trex_paxos.core.access import Grant
@@ -64,10 +66,14 @@ def holding(cluster, web: Web, grant: Grant) -> Caller:
 
 
 @asynccontextmanager
-async def serving(cluster, directory, writer=None, *, tls=False, tokens=None, ceiling=None, **site):
+async def serving(
+    cluster, directory, writer=None, *, tls=False, tokens=None, ceiling=None, drift_ms=0, **site
+):
     """A caller without a certificate, of a service that writes with the folder ``writer``. Its
     ``listener`` is the service's follower. With ``writer=False`` it only reads."""
     config, _ = read_cluster(cluster.config_path)
+    if drift_ms:
+        config = replace(config, timing=replace(config.timing, lease_drift_ms=drift_ms))
     own, number = cluster.credentials("listener"), next(_numbers)
     writer = issued(cluster, Grant("etcd", "writer")) if writer is None else writer or None
     site = Site(host="127.0.0.1", callers=Callers(is_insecure=not tls), **site)

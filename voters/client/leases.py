@@ -53,6 +53,17 @@ DELAYED_S: Final = 0.02
 _random = random.SystemRandom()
 
 
+def check_renewable(ttl_ms: int, drift_ms: float) -> None:
+    """Raises ``ValueError`` if a lease of ``ttl_ms`` would be lost before each renewal, in a
+    cluster whose ``lease_drift_ms`` is ``drift_ms``."""
+    least_ms = round(drift_ms / (1 - RENEW_AT))
+    if ttl_ms <= least_ms:
+        raise ValueError(
+            f"a lease of {ttl_ms} ms is too short to be renewed in time. With the cluster's "
+            f"lease_drift_ms, it must be longer than {least_ms} ms"
+        )
+
+
 class HeldLease:
     """A lease that this client is renewing. You get one from :meth:`Client.lease` or
     :meth:`Client.keep_alive`.
@@ -175,12 +186,7 @@ class LeaseKeeper:
 
     def check_renewable(self, ttl_ms: int) -> None:
         """Raises ``ValueError`` if a lease of ``ttl_ms`` would be lost before each renewal."""
-        least_ms = round(self._margin_s * 1000 / (1 - RENEW_AT))
-        if ttl_ms <= least_ms:
-            raise ValueError(
-                f"a lease of {ttl_ms} ms is too short to be renewed in time. With the cluster's "
-                f"lease_drift_ms, it must be longer than {least_ms} ms"
-            )
+        check_renewable(ttl_ms, self._margin_s * 1000)
 
     @asynccontextmanager
     async def keep(

@@ -26,6 +26,14 @@ OPEN_PATHS: Final = ("/livez", "/readyz", "/metrics")
 """The paths for health probes and Prometheus."""
 SQL_PATH: Final = "/v1/sql"
 """The one path at which POST only reads."""
+HOLDERS_PATHS: Final = (
+    "/v1/locks/{name}",
+    "/v1/elections/{name}",
+    "/v1/registrations/{id}",
+    "/v1/health/{id}",
+)
+"""The paths at which PUT renews the caller's lease."""
+_HOLDERS_PREFIXES: Final = tuple(path.partition("{")[0] for path in HOLDERS_PATHS)
 REQUESTS_MAX: Final = 256
 """Maximum number of concurrent requests of each kind: see :func:`_kind_of` and :class:`Shares`."""
 CLIENT_REQUESTS_MAX: Final = 64
@@ -192,6 +200,9 @@ def _kind_of(scope: Scope) -> str:
     path, is_post = scope["path"], scope["method"] == "POST"
     if is_post and path.startswith("/v1/leases/"):
         return "renewals"
+    if scope["method"] == "PUT" and path.startswith(_HOLDERS_PREFIXES):
+        blocks = QueryParams(scope["query_string"]).get("block", "").lower() in ("true", "1")
+        return "streams and long polls" if blocks else "renewals"
     waits_for_work = is_post and path.startswith("/v1/nodes/")
     if path == "/v1/changes" or waits_for_work or "after" in QueryParams(scope["query_string"]):
         return "streams and long polls"

@@ -1,0 +1,242 @@
+"""The HTTP routes by which a server keeps itself registered as a member, and reports its health.
+
+The server runs its own check, so no request makes TRex run a command or fetch a URL. The writes are
+those of ``voters.client.holding.decisions``, so drains, takeovers and grace periods work as they do
+for a member in Python.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec import Meta
+from msgspec.structs import replace
+from starlette.requests import Request
+from starlette.responses import Response
+
+from trex_paxos.core.metadata import commands as limits
+from trex_paxos.core.metadata.commands import Member, MemberJoin, MemberLeave, Txn, text_bytes
+from trex_paxos.core.metadata.members.conditions import condition_of
+from trex_paxos.core.metadata.members.marks import NAMES, Cause, Marks, marks_of
+from trex_paxos.core.metadata.nodes.status import why_taken
+from trex_paxos.core.monitoring.members import OVERDUE_MS
+from trex_paxos.core.request_errors import Rejected
+from trex_paxos.listeners.http.app import Answer
+from trex_paxos.listeners.http.openapi import Operation
+from trex_paxos.listeners.http.parameters import asked, json_of
+from trex_paxos.listeners.http.watch import Watch
+from trex_paxos.listeners.writes.holders import Holders, lease_in_use
+from trex_paxos.listeners.writes.orders import Order, check_name
+from trex_paxos.listeners.writes.parameters import LeaseWrite
+from trex_paxos.runtime.http.errors import JSON, RefusedError
+from trex_paxos.voters.client.holding import decisions
+from trex_paxos.voters.client.holding.health import STOPPED, Health
+from trex_paxos.voters.client.holding.options import SECONDS_MAX
+from trex_paxos.voters.client.marked import check_room
+
+ERROR_LENGTH_MAX: Final = 200
+"""A longer error is cut, because rejecting the report would leave a failing member up."""
+ATTRIBUTE_BYTES_MAX: Final = limits.ATTRIBUTE_BYTES_MAX - 2048
+"""The rest is kept for the ``trex.*`` attributes, so that a report of a failure always fits."""
+_REPORTED: Final = "reported: "
+"""Begins a server's own error, so that its text cannot be read as a :class:`Cause`."""
+_STARTING: Final = Health("stopped", "no report has passed yet")
+
+
+class RegistrationWrite(LeaseWrite, frozen=True, kw_only=True):
+    """The parameters of a request by the server that is the member `id`."""
+
+    id: Annotated[str, Meta(min_length=1, description="The id of the member, percent-encoded.")]
+
+
+class RegistrationFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A member. With `grace_ms`, it stays in its ring for that long after its lease has ended."""
+
+    address: Annotated[str, Meta(min_length=1)] | None = None
+    zone: Annotated[str, Meta(min_length=1)] | None = None
+    weight: Annotated[int, Meta(ge=1, le=limits.WEIGHT_MAX)] = 1
+    attributes: dict[str, str] = {}
+    grace_ms: Annotated[int, Meta(ge=0, lt=SECONDS_MAX * 1000)] = 0
+
+
+class HealthReport(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A `failing` member still gets requests if most of its ring fails, and a `stopped` member
+    never does. Operators see the first 200 characters of the `error` that began the failure."""
+
+    status: Literal["passing", "failing", "stopped"]
+    error: str = ""
+
+
+class StateAnswer(msgspec.Struct, frozen=True):
+    """The member's `state`, and `why` it is not up, such as `starting` or `drained`."""
+
+    state: str
+    why: str | None
+
+
+class RegistrationRoutes:
+    """Answers registrations and health reports."""
+
+    def __init__(self, holders: Holders) -> None:
+        self._holders = holders
+        self._listener = holders.listener
+
+    def served(self) -> list[tuple[Operation, Answer]]:
+        """All operations. They are not below ``/v1/members/``, because ids contain slashes."""
+        routes = (
+            ("/v1/registrations/{id}", self._register, RegistrationFields),
+            ("/v1/health/{id}", self._report, HealthReport),
+        )
+        return [
+            (Operation("PUT", path, each.__doc__, RegistrationWrite, StateAnswer, JSON, body), each)
+            for path, each, body in routes
+        ]
+
+    async def _admit(self, request: Request) -> tuple[RegistrationWrite, bytes]:
+        about = asked(request, RegistrationWrite)
+        check_name("id", about.id, limits.NAME_BYTES_MAX)
+        return about, await self._holders.admit(request, about.id, MemberLeave(about.id))
+
+    async def _member(self, about: RegistrationWrite) -> Member | None:
+        """The member, as it is in a current state in which the request's lease is alive."""
+        await self._holders.catch_up(about)
+        self._holders.check_lease(about.lease)
+        return self._listener.state.members.get(about.id)
+
+    async def _register(self, _watch: Watch, request: Request) -> Response:
+        """Register a member that reports its own health, and renew its lease.
+
+        The member is down until its first `passing` report. After 409 `exists`, another process has
+        the id: repeat the request until the id is free.
+        """
+        about, body = await self._admit(request)
+        new, lease = json_of(body, RegistrationFields), about.lease
+        _check_fields(new)
+        fields = MemberJoin(about.id, new.address, new.zone, new.weight, "up", new.attributes)
+        found = await self._member(about)
+        state, sender = self._listener.state, self._holders.sender
+        if lease in state.claims.on_lease:
+            raise lease_in_use(lease)
+
+        if found and (marks := _own_marks(found, lease)):
+            _check_repeat(found, marks, new)
+            await sender.renew(lease, about.wait_s)
+            return await self._write(
+                request, about, found, replace(fields, tokens=found.tokens), marks
+            )
+
+        await sender.renew(lease, about.wait_s)  # also for a caller that waits for the id
+        marks = Marks(grace_ms=0)
+        if found:
+            holder = decisions.holder_of(found)
+            if holder == lease:  # by PUT /v1/members, so waiting would never end
+                why = f"lease: {about.id!r} is already on it as a plain member. Grant a new lease"
+                raise RefusedError(409, "lease_in_use", why)
+            if holder in state.leases or not decisions.can_be_taken_over(found):
+                raise RefusedError(409, "exists", why_taken(replace(found, lease=holder)))
+            marks = decisions.marks_to_keep(found, None, lease, serves=False)
+        elif new.grace_ms:
+            await sender.check_grace_period(about.id, about.wait_s)
+        marks = replace(marks, grace_ms=new.grace_ms, lease=lease if new.grace_ms else 0)
+        marks = decisions.with_health(marks, _STARTING, _time_ms())
+        return await self._write(request, about, found, fields, marks)
+
+    async def _report(self, _watch: Watch, request: Request) -> Response:
+        """Report the health of a registered member, and renew its lease.
+
+        After 404 `lease_not_found`, register again with a new lease. After 404 `not_found`, an
+        operator has removed the member, so do not register again.
+        """
+        about, body = await self._admit(request)
+        report = json_of(body, HealthReport)
+        found = await self._member(about)
+        if found is None:
+            why = f"There is no member {about.id!r}. It was removed, or has not been registered"
+            raise RefusedError(404, "not_found", why)
+        marks = _own_marks(found, about.lease)
+        if marks is None:
+            why = (
+                f"lease: {about.id!r} is not registered with {about.lease}. Use the lease of your "
+                "request to /v1/registrations"
+            )
+            raise RefusedError(409, "not_held", why)
+        await self._holders.sender.renew(about.lease, about.wait_s)
+        now_ms = _time_ms()
+        marks = decisions.with_health(marks, health_after(report, marks, now_ms), now_ms)
+        return await self._write(request, about, found, decisions.fields_of(found), marks)
+
+    async def _write(
+        self,
+        request: Request,
+        about: RegistrationWrite,
+        found: Member | None,
+        fields: MemberJoin,
+        marks: Marks,
+    ) -> Response:
+        """Give ``found`` these ``fields`` and ``marks``, unless it has them, and answer."""
+        if write := decisions.write_for(found, fields, marks, about.lease):
+            compare = tuple(decisions.comparisons(about.id, found, about.lease))
+            unmet = f"Member {about.id!r} or its lease has changed during the request"
+            await self._holders.write(request, about, Order(Txn(compare, (write,)), unmet=unmet))
+            found = self._listener.state.members.get(about.id)
+        if found is None:
+            self._holders.check_lease(about.lease)
+            raise RefusedError(404, "not_found", f"Member {about.id!r} has just been removed")
+        return self._holders.answer(StateAnswer(found.state, condition_of(found).why))
+
+
+def health_after(report: HealthReport, marks: Marks, now_ms: int) -> Health:
+    """The health of a member with ``marks`` after ``report``, by the rules of
+    ``voters.client.holding.health``."""
+    if report.status == "passing":
+        return Health()
+    if report.status == "stopped":
+        return STOPPED
+    error = marks.error.removeprefix(Cause.OVERDUE.value)
+    if not error.startswith(_REPORTED):  # C5: an error that keeps changing causes no writes
+        error = _REPORTED + (report.error[:ERROR_LENGTH_MAX] or "failing")
+    if marks.down != "stopped":
+        return Health("failing", error)
+    is_late = marks.cause is Cause.STARTING and now_ms - marks.since_ms >= OVERDUE_MS
+    cause = Cause.OVERDUE if is_late or marks.cause is Cause.OVERDUE else Cause.STARTING  # C2
+    return Health("stopped", cause.value + error)
+
+
+def _own_marks(found: Member, lease: int) -> Marks | None:
+    """The marks of ``found``; None unless it is registered with ``lease``."""
+    if marks_of(found) is None or decisions.holder_of(found) != lease:
+        return None
+    return decisions.marks_to_keep(found, None, lease, serves=False)
+
+
+def _check_fields(new: RegistrationFields) -> None:
+    check_name("address", new.address or "", limits.NAME_BYTES_MAX)
+    check_name("zone", new.zone or "", limits.NAME_BYTES_MAX)
+    if reserved := sorted(NAMES & new.attributes.keys()):
+        raise RefusedError(400, "invalid", f"attributes: TRex sets {reserved[0]!r}. Remove it")
+    size = sum(text_bytes(name) + text_bytes(value) for name, value in new.attributes.items())
+    if size > ATTRIBUTE_BYTES_MAX:
+        why = f"attributes: they have over {ATTRIBUTE_BYTES_MAX} bytes. Shorten them"
+        raise RefusedError(400, "invalid", why)
+    try:
+        check_room(new.attributes)
+    except Rejected as error:
+        raise RefusedError(400, "invalid", f"attributes: {error.detail}") from None
+
+
+def _check_repeat(found: Member, marks: Marks, new: RegistrationFields) -> None:
+    """Reject what a repeated registration cannot change. For example, the reports so far say
+    nothing about a server at another address."""
+    for field, old in (("address", found.address), ("grace_ms", marks.grace_ms)):
+        if getattr(new, field) != old:
+            why = (
+                f"{field}: this lease has registered {found.id!r} with {old!r}. To change that, "
+                "delete the lease, and register with a new one"
+            )
+            raise RefusedError(400, "invalid", why)
+
+
+def _time_ms() -> int:
+    return round(time.time() * 1000)
