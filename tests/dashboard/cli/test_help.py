@@ -86,12 +86,16 @@ def test_a_flag_has_no_value_and_an_option_names_its_kind():
     assert "  --deadline NUMBER  " in text and "  --config PATH  " in text
 
 
-def test_the_commands_of_hand_run_plans_are_the_last_group_of_the_ring():
-    commands = help_of("trex ring").partition("\nOptions:")[0]
-    usual, _, last = commands.partition("\nHand-run plans")
-    assert "use nodes instead" in last.splitlines()[0]
-    assert re.findall(r"^  (\S+)", last, re.MULTILINE) == ["join", "start", "fetched", "finish"]
-    assert {"leave", "move", "run", "cancel"} <= set(re.findall(r"^  (\S+)", usual, re.MULTILINE))
+def test_the_commands_for_plans_and_stores_have_their_own_heading():
+    commands = help_of("trex ring").partition("\nOptions:")[0].partition("\nCommands:")[2]
+    usual, others = (
+        re.findall(r"^  (\S+)", part, re.MULTILINE)
+        for part in commands.split("\nPlans and data stores")
+    )
+    assert usual == ["health", "may-stop", "create", "list", "delete", "owner"]
+    assert len(others) == 13 and {"join", "leave", "run", "hold-out"} <= set(others)
+    for verb in ("join", "leave"):
+        assert f"`trex members {verb}`" in " ".join(help_of(f"trex ring {verb}").split())
 
 
 def test_the_options_of_a_listener_stand_under_headings():

@@ -39,6 +39,18 @@ def test_a_plan_is_taken_step_by_step(client):  # noqa: F811 - the fixture
     assert client.plans.list() == ()
 
 
+def test_join_and_leave_say_how_to_change_the_ring_without_a_plan(client):  # noqa: F811
+    for number in range(4):
+        client.join(f"n{number}")
+    for verb, members in (("join", 5), ("leave", 4)):
+        said = Ran("ring", verb, "n4").err
+        assert "only prepared a plan" in said
+        run, *instead = re.findall(r"`trex (.*?)`", said)
+        assert run == "ring run n4" and instead == ["ring cancel n4", f"members {verb} n4"]
+        assert [Ran(*command.split()).code for command in instead] == [0, 0]
+        assert len(Ran("ring", "--json").rows) == members and not client.plans.list()
+
+
 def test_a_plan_is_cancelled(client):  # noqa: F811 - the fixture
     for number in range(4):
         client.join(f"n{number}")

@@ -17,6 +17,7 @@ from trex_paxos.dashboard.cli.commands.ring import holds, owner, run, steps
 from trex_paxos.dashboard.cli.commands.ring.rings import ring_app
 
 ring_app.registered_commands += owner.app.registered_commands
-ring_app.registered_commands += steps.app.registered_commands
-ring_app.registered_commands += run.app.registered_commands
-ring_app.registered_commands += holds.app.registered_commands
+for module in (steps, run, holds):
+    for command in module.app.registered_commands:
+        command.rich_help_panel = "Plans and data stores (only for members that store data)"
+        ring_app.registered_commands.append(command)

@@ -5,6 +5,7 @@ A *plan* changes a ring in steps, so that data can be copied before its owners c
 
 from __future__ import annotations
 
+import shlex
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -38,9 +39,6 @@ if TYPE_CHECKING:
 
 app = typer.Typer()
 
-HAND_RUN: Final = "Hand-run plans (for a new data store, use nodes instead)"
-"""The last heading of `trex ring --help`. The nodes of a data store need none of the commands under
-this heading."""
 PLANS: Final = "RING_"
 """Part of the names of the environment variables for the options that describe a plan."""
 Wait = Annotated[
@@ -135,7 +133,7 @@ def _waiting_row(call: Call, view: RingView, wait: RingWait) -> dict[str, object
     return row
 
 
-@app.command("join", rich_help_panel=HAND_RUN)
+@app.command("join")
 @on_cluster()
 async def ring_join(
     client: Client,
@@ -151,22 +149,24 @@ async def ring_join(
     name: RingName = None,
 ) -> Rows:
     """Prepare a plan that gives MEMBER ranges of the ring. If there is no such member, it is added
-    in the state joining. A node of a data store needs no such command: it joins when it is
-    started."""
+    in the state joining.
+
+    This only prepares the plan. To add a member to the ring immediately, without moving data, use
+    `trex members join`. A node of a data store needs neither command: it joins when it is started.
+    """
     await check_ring(client, member, name)
-    return after_step(
-        call,
-        await client.plans.join(
-            member,
-            address=address,
-            zone=zone,
-            weight=weight,
-            attributes=attributes(attribute),
-            tokens=tuple(token) if token else None,
-            lease=lease or 0,
-            wait_s=wait,
-        ),
+    plan = await client.plans.join(
+        member,
+        address=address,
+        zone=zone,
+        weight=weight,
+        attributes=attributes(attribute),
+        tokens=tuple(token) if token else None,
+        lease=lease or 0,
+        wait_s=wait,
     )
+    _say_only_prepared(plan, "join")
+    return after_step(call, plan)
 
 
 @app.command("leave")
@@ -183,12 +183,30 @@ async def ring_leave(
 ) -> Rows:
     """Prepare a plan that removes MEMBER. MEMBER keeps its ranges until others have fetched them.
 
+    This only prepares the plan. To remove a member that is not a node immediately, without moving
+    data, use `trex members leave`.
+
     The nodes of a data store carry out the plan by themselves. `trex ring run` only waits for its
     end. Several nodes leave by one plan, so their data moves only once.
     """
     await check_ring(client, member, name)
     plan = await client.plans.leave(member, *(others or ()), wait_s=wait, accept_loss=accept_loss)
+    if not until_done:
+        _say_only_prepared(plan, "leave")
     return await _asked(client, call, plan, until_done=until_done)
+
+
+def _say_only_prepared(plan: Plan, verb: str) -> None:
+    """Explain what is left to do. The names ``join`` and ``leave`` suggest that nothing is."""
+    member = shlex.quote(plan.member)
+    if plan.of_nodes:  # `trex members leave` is not for nodes
+        rest = f"The nodes carry it out, and `trex ring run {member}` waits for them"
+    else:
+        rest = (
+            f"`trex ring run {member}` carries it out. To {verb} immediately instead, without "
+            f"moving data, run `trex ring cancel {member}` and then `trex members {verb} {member}`"
+        )
+    say(f"This has only prepared a plan. {rest}")
 
 
 async def _asked(client: Client, call: Call, plan: Plan, *, until_done: bool) -> Rows:
@@ -269,7 +287,7 @@ async def ring_move(
     )
 
 
-@app.command("start", rich_help_panel=HAND_RUN)
+@app.command("start")
 @on_cluster()
 async def ring_start(client: Client, call: Call, member: MemberId, name: RingName = None) -> Rows:
     """Start the transfer: members that gain ranges in the plan for MEMBER begin to fetch them.
@@ -278,7 +296,7 @@ async def ring_start(client: Client, call: Call, member: MemberId, name: RingNam
     return after_step(call, await client.plans.start(member))
 
 
-@app.command("fetched", rich_help_panel=HAND_RUN)
+@app.command("fetched")
 @on_cluster()
 async def ring_fetched(
     client: Client,
@@ -298,7 +316,7 @@ async def ring_fetched(
     return [plan_row(call, plan, view.waits_for(plan))]
 
 
-@app.command("finish", rich_help_panel=HAND_RUN)
+@app.command("finish")
 @on_cluster()
 async def ring_finish(client: Client, call: Call, member: MemberId, name: RingName = None) -> Rows:
     """Apply the plan for MEMBER to the ring, once all members have fetched their ranges."""
