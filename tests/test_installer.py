@@ -113,16 +113,11 @@ class Server:
         return self.linked() == self.runs == unit == version
 
 
-@pytest.fixture(params=["linked", "as the page of 0.5.0 left it"])
-def server(request, tmp_path):
+@pytest.fixture
+def server(tmp_path):
     """The version "a" runs."""
     made = Server(tmp_path)
-    if request.param == "linked":
-        made.install("a")
-    else:
-        made.build(made.link, made.wheels("a"))
-        made.script.set_up_system()
-        made.runs = "a"
+    made.install("a")
     made.steps.clear()
     return made
 

@@ -81,8 +81,6 @@ renew_voters() {
 
 # upgrade_all: this machine, the voters' certificates, the listener, and the voters.
 upgrade_all() {
-  # The settings.sh of 0.5.0 has functions of its own, which install over the running version.
-  grep -q functions.sh ~/trex/settings.sh || echo ". $TREX_DEPLOY/install/functions.sh" >> ~/trex/settings.sh
   install_here && renew_voters && healthy && install_on "$APP" "trex-listener@$APP" &&
     _on_each_voter install_on && trex upgrade
 }

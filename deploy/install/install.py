@@ -13,7 +13,6 @@ This file needs only the standard library, because it must work where TRex is mi
 from __future__ import annotations
 
 import argparse
-import ctypes
 import fcntl
 import os
 import pwd
@@ -118,15 +117,6 @@ def is_masked(unit: str) -> bool:
     return any(file.exists() and not file.stat().st_size for file in files)
 
 
-def exchange(one: Path, other: Path) -> None:
-    """Swap two names in one step. A plain rename cannot put a link in the place of a folder."""
-    at_fdcwd, rename_exchange = -100, 2
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.renameat2(at_fdcwd, bytes(one), at_fdcwd, bytes(other), rename_exchange):
-        reason = os.strerror(ctypes.get_errno())
-        raise InstallError(f"{other} cannot be replaced by a link: {reason}")
-
-
 def content_of(wheels: Path) -> set[tuple[str, int]]:
     """The files in the wheels of a folder, with their checksums. This tells two versions apart
     even if they have one number, and is equal for two builds of one version."""
@@ -139,11 +129,6 @@ def content_of(wheels: Path) -> set[tuple[str, int]]:
     except zipfile.BadZipFile:  # after a power failure
         return set()
     return found
-
-
-def in_place() -> bool:
-    """True if /opt/trex is itself an environment, as the page of 0.5.0 made it."""
-    return LINK.is_dir() and not LINK.is_symlink()
 
 
 def build(environment: Path, wheels: Path) -> None:
@@ -278,8 +263,6 @@ def install(wheels: Path, units: list[str]) -> None:
     new = Path(tempfile.mkdtemp(prefix=name, dir=VERSIONS))
     new.chmod(0o755)
     old = LINK.resolve() if LINK.exists() else None
-    if in_place():
-        old = VERSIONS / f"before-{new.name}"
     try:
         add_user()
         build(new, wheels)
@@ -297,12 +280,7 @@ def install(wheels: Path, units: list[str]) -> None:
         (new / "previous").symlink_to(old)
     sync(new, VARIABLES.parent)
 
-    if old is not None and in_place():
-        old.symlink_to(new)
-        exchange(old, LINK)
-        sync(VERSIONS)
-    else:
-        point_to(new)
+    point_to(new)
     take_into_use(old, units)
 
 
@@ -320,7 +298,7 @@ def go_back(wheels: Path, units: list[str]) -> None:
                 "Set URL to the earlier version, and upgrade to it"
             ) from None
         point_to((old / "previous").resolve())
-    take_into_use(None if in_place() else old, units)
+    take_into_use(old, units)
 
 
 def processes_in(environment: Path) -> list[str]:
