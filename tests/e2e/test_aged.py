@@ -76,8 +76,8 @@ def test_a_start_from_the_older_snapshot_checks_the_segments_after_it(cluster):
         voter.wait_for_line(f'"snapshot": {SIZE.newest_snapshot - SIZE.snapshot_slots}', 120)
 
 
-def test_release_0_11_0_opens_the_journal(cluster, tmp_path):
+def test_the_last_release_opens_the_journal(cluster, tmp_path):
     measure(cluster, [])
-    old = Cluster(cluster.folder, code_of("0.11.0", tmp_path))
+    old = Cluster(cluster.folder, code_of("last", tmp_path))
     with old.running(*VOTER):
         assert "green" in old.run("trex", "config", "get", "colour", "--deadline", "120").stdout

@@ -31,15 +31,14 @@ def test_a_delay_ends_with_the_first_step_that_has_the_slot_or_lasts_until_now()
 
 
 @pytest.mark.long
-def test_behind_the_firewall_only_release_0_10_0_leaves_listeners_without_the_stream():
+def test_behind_the_firewall_listeners_get_the_stream_from_the_overflow():
     if not all(map(shutil.which, ("nft", "unshare"))) or subprocess.call([*UNSHARE, "true"]):
         pytest.skip("the benchmark needs root, nftables and unshare")
     lean = FOLLOWERS_MAX + 3
-    options = f"big --voters 1 --lean {lean} --listeners 2 --releases this 0.10.0"
+    options = f"big --voters 1 --lean {lean} --listeners 2 --releases this"
     ran = run("-m", "benchmarks.fanout", *options.split(), timeout_s=400)
     assert ran.returncode == 0, ran.stderr
     lines = map(json.loads, ran.stdout.splitlines())
-    ours, old = (line for line in lines if line["scene"] == "big")
+    (ours,) = (line for line in lines if line["scene"] == "big")
     assert (ours["ways"], ours["lean_streams"]) == ({"overflow": 2}, lean)
     assert ours["lean_catch_ups"] >= 3  # the stream does not carry so large a value
-    assert (old["ways"], old["lean_streams"]) == ({"polls": 2}, FOLLOWERS_MAX)

@@ -36,9 +36,10 @@ def rotate_one_step(cluster):
 
 def start_listener(cluster, name, credentials, *options, release=None):
     """Start a `trex-listener` without a store, of this version or of ``release``."""
-    module = "listeners" if release else "trex_paxos.listeners"
     own = "--name", name, "--dir", cluster.directory / name, "--credentials", credentials
-    return cluster.start(name, module, "run", *own, "--no-store", *options, extra=release)
+    return cluster.start(
+        name, "trex_paxos.listeners", "run", *own, "--no-store", *options, extra=release
+    )
 
 
 def status_of(cluster, name):

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.releases import SIXTH, check_out, environment_of
+from tests.releases import LAST, check_out, environment_of
 
 
 @pytest.fixture(scope="module")
 def release(tmp_path_factory):
-    return environment_of(check_out(SIXTH, tmp_path_factory.mktemp("release")))
+    return environment_of(check_out(LAST, tmp_path_factory.mktemp("release")))

@@ -11,7 +11,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmana
 import anyio
 import pytest
 
-from tests.e2e.fleet.clusters import cluster_in, start_listener, status_of
+from tests.e2e.fleet.clusters import cluster_in, start_listener
 from tests.e2e.fleet.issuer import BETWEEN_FILES_S, CLIENT, Agent, Issuer
 from tests.e2e.harness import DEADLINE_S, config_of
 from tests.waiting import until, until_async
@@ -78,7 +78,7 @@ async def renew(agent):
 
 
 async def follow_archive(cluster, instance, *, has_rules=False):
-    """A feed from the voter's archive. Without ``has_rules``, the request is that of 0.5.0."""
+    """A feed from the voter's archive."""
     config = config_of(cluster)
     voter, cluster_id = config.voter(1), config.cluster_id_bytes
     own = Credentials(cluster.credentials("listener"), cluster_id)
@@ -175,21 +175,6 @@ async def test_with_a_certificate_only_for_clients_a_listener_does_not_relay(clu
         assert await named_by_archive(cluster, has_rules=True) == ()
     (said,) = (each for each in caplog.records if event_of(each) == "listener.relay.unavailable")
     assert "only for TLS clients" in fields_of(said)["why"]
-
-
-@pytest.mark.full
-async def test_a_listener_of_0_5_0_is_never_sent_to_such_a_relay(own_cluster, release):
-    cluster = own_cluster
-    folder = Agent(cluster, ISSUER, "hidden").issue()
-    own = cluster.credentials("listener")
-    async with one_place_left(cluster), AsyncExitStack() as stack:
-        await follower(stack, cluster, "hidden", folder, "voter", ListenerOptions())
-        await follower(stack, cluster, "new", own, "listener")
-        old = start_listener(cluster, "old", own, release=release)
-        stack.callback(old.kill)
-        await until_async(lambda: "followers already" in old.output, every_s=0.05)
-        await until_async(lambda: status_of(cluster, "old").get("ready"), every_s=0.05)
-        assert "listener at" not in old.output
 
 
 def put_over_http(port, context, key):

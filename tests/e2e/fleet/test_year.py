@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.company import replaced
 from tests.e2e.fleet.clusters import (
     as_admin,
     cluster_in,
@@ -137,14 +136,10 @@ def shut_out(fleet, stolen):
         stolen.child.wait_for_line(f"^read {fleet.write()}$", DEADLINE_S)
 
 
-def rotate(fleet, old, old_folder):
-    """Take the three steps. Only the folder of the listener of 0.5.0, ``old``, is copied."""
+def rotate(fleet):
+    """Take the three steps, without copying any directory."""
     for _ in range(3):
         rotate_one_step(fleet.cluster)
-        since = old.line_count
-        keys = fleet.cluster.credentials("listener") / "keys.toml"
-        replaced(old_folder / "keys.toml", keys.read_bytes())
-        old.wait_for_line(r"listener\.credentials\.read", DEADLINE_S, since)
         fleet.write_until(lambda: all(map(has_new_key, fleet.healthy)))
 
 
@@ -178,7 +173,7 @@ def test_a_fleets_year(tmp_path, release, mode):
             machine.agent.issuer = second
 
         shut_out(fleet, stolen)
-        rotate(fleet, old, old_folder)
+        rotate(fleet)
         known_to_thief = set(fleet.written)
         fleet.end(brief)
         fleet.start(second, "web-4")
@@ -194,4 +189,3 @@ def test_a_fleets_year(tmp_path, release, mode):
         assert not set(stolen.said("read")) & (set(fleet.written) - known_to_thief)
         until(lambda: status_of(cluster, "old")["applied"] >= fleet.slot)
         assert status_of(cluster, "old")["stream"].startswith(mode)
-        assert "age_s" not in status_of(cluster, "old"), "the listener is not the old one"

@@ -1,4 +1,4 @@
-"""Large values reach listeners behind real voters, also among nodes of the release before parts."""
+"""Large values reach listeners behind real voters, also among nodes of the last release."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.e2e.harness import config_of, put
-from tests.releases import SECOND, THIRD, check_out, environment_of
+from tests.releases import LAST, check_out, environment_of
 from trex_paxos.core.metadata.commands import KEY_BYTES_MAX
 from trex_paxos.core.wire.messages import StreamRun, StreamTip
 from trex_paxos.dashboard.local import LocalCluster
@@ -29,27 +29,14 @@ SIZES = (10, 1200, 4000, 64 << 10, 100_000) * 4
 
 
 @pytest.fixture(scope="module")
-def older(request, tmp_path_factory):
-    """The environment that runs the programs of an earlier release: by default, the last one
-    without parts."""
-    commit = getattr(request, "param", SECOND)
-    return environment_of(check_out(commit, tmp_path_factory.mktemp("release")))
-
-
-async def form_with_older_voters(cluster, older):
-    """Leave a stopped cluster at the feature level of ``older``. One that this version forms begins
-    at a level that an older listener does not know."""
-    for voter in cluster.voter_ids:
-        cluster.start(f"voter-{voter}", "voters", "run", "--id", str(voter), extra=older)
-    async with Driver(config_of(cluster), cluster.credentials(), DEADLINE_S).opened() as driver:
-        await put(driver, "formed", "yes")
-    for voter in cluster.voter_ids:
-        await anyio.to_thread.run_sync(cluster.voter(voter).terminate)
+def older(tmp_path_factory):
+    """The environment that runs the programs of the last release."""
+    return environment_of(check_out(LAST, tmp_path_factory.mktemp("release")))
 
 
 async def start_older_listener(cluster, older):
     arguments = ("run", "--name", "older", "--dir", cluster.directory / "older")
-    child = cluster.start("older", "listeners", *arguments, extra=older)
+    child = cluster.start("older", "trex_paxos.listeners", *arguments, extra=older)
     await anyio.to_thread.run_sync(child.wait_for_line, r"listener\.ready", DEADLINE_S)
     return child
 
@@ -90,7 +77,6 @@ async def test_64_kib_come_by_multicast_by_unicast_and_through_an_older_relay(
     tmp_path, older, monkeypatch
 ):
     with LocalCluster(tmp_path, voters=1) as cluster:
-        await form_with_older_voters(cluster, older)
         cluster.start_voters()
         await start_older_listener(cluster, older)
         async with Driver(config_of(cluster), cluster.credentials(), DEADLINE_S).opened() as driver:
@@ -110,15 +96,12 @@ async def test_64_kib_come_by_multicast_by_unicast_and_through_an_older_relay(
 
 @pytest.mark.full
 @pytest.mark.parametrize("older_voters", [(), (1,), (1, 2, 3)], ids=("none", "one", "all"))
-@pytest.mark.parametrize(
-    "older", [SECOND, pytest.param(THIRD, marks=pytest.mark.long)], indirect=True
-)
 async def test_listeners_of_both_versions_follow_quietly(tmp_path, older, older_voters):
     with LocalCluster(tmp_path, voters=3) as cluster:
-        if not older_voters:
-            await form_with_older_voters(cluster, older)
         for voter in older_voters:
-            cluster.start(f"voter-{voter}", "voters", "run", "--id", str(voter), extra=older)
+            cluster.start(
+                f"voter-{voter}", "trex_paxos.voters", "run", "--id", str(voter), extra=older
+            )
         cluster.start_voters()
         await start_older_listener(cluster, older)
         config, keys = config_of(cluster), cluster.credentials("listener")

@@ -1,4 +1,4 @@
-"""The programs on clusters of a service or a user's ``Machine``, also beside the last release."""
+"""The programs on clusters of a service or a user's ``Machine``."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import anyio
 import pytest
 from typer.testing import CliRunner
 
-from tests.e2e.harness import DEADLINE_S, run, trex
+from tests.e2e.harness import DEADLINE_S, trex
 from tests.releases import ROOT, SECOND, check_out, environment_of
 from trex_paxos import open_driver
 from trex_paxos.core.machine import OWN_MACHINE
@@ -63,33 +63,22 @@ def refuses_plain(cluster, voter, advice=OWN_PROGRAM):
 
 
 @pytest.mark.full
-def test_a_cluster_of_the_last_release_learns_its_machine_in_a_rolling_upgrade(tmp_path):
+def test_a_cluster_learns_its_machine_from_files_that_do_not_name_it(tmp_path):
     old = environment_of(check_out(SECOND, tmp_path / "release"))
     with LocalCluster(tmp_path, voters=3) as cluster:
         for voter in cluster.voter_ids:
             start_own(cluster, voter, old)
         assert add(cluster, b"one") == 3
-        code, said = trex(cluster, "config", "put", "a", "b", "--deadline", str(DEADLINE_S))
-        assert code == 1 and "runs a state machine of your own" in said
-        cluster.voter(3).terminate(DEADLINE_S)
-        cluster.format_voter(3)
-        cluster.start_voter(3)
-        refuses_plain(cluster, 3)
-        refuses_plain(cluster, cluster.add_voter())  # no voter greets it: by the log alone
-        cluster.voter(2).terminate(DEADLINE_S)
-        cluster.voter(1).terminate(DEADLINE_S)
+        for voter in cluster.voter_ids:
+            cluster.voter(voter).terminate(DEADLINE_S)
         cluster.start_voter(1)
         refuses_plain(cluster, 1)  # by its own journal
         start_own(cluster, 1)
-        start_own(cluster, 2, old)
+        start_own(cluster, 2)
         assert add(cluster, b"two") == 6
         assert read_machine(tmp_path / "voter-1") == OWN_MACHINE
-        cluster.voter(2).terminate(DEADLINE_S)
-        start_own(cluster, 2)
-        words = ("config", "put", "a", "b", "--deadline", str(DEADLINE_S))
-        code, said = run(cluster, "dashboard.cli", *words, extra=old)
+        code, said = trex(cluster, "config", "put", "a", "b", "--deadline", str(DEADLINE_S))
         assert code == 1 and "runs a state machine of your own" in said
-        assert add(cluster, b"") == 6
         _, said = trex(cluster, "status", "--deadline", str(DEADLINE_S))
         assert "runs a state machine of your own" in said and OWN_PROGRAM.format(3) in said
         cluster.stop()

@@ -1,6 +1,7 @@
 """A cluster that is upgraded and taken back by the steps of docs/upgrading.md.
 
-Clients write all the time. Two listeners stay on 0.5.0: one in an application, one with a store.
+Clients write all the time. Two listeners are never upgraded: one in an application, one with a
+store.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ TREX = "trex_paxos.dashboard.cli"
 LISTENER = "trex_paxos.listeners"
 WRITERS = ("old-writer", "new-writer")
 STORES = ("old-store", "moving-store")
-"""Listeners with a store. The first stays on 0.5.0, and the second has the voters' version."""
+"""Listeners with a store. The first is never upgraded, and the second has the voters' version."""
 OWNERS = "partitions/jobs/owners/"
 GRACE = ("--grace", "1h", "--linger", "0")
 WRITES_BETWEEN_STEPS = 10
@@ -87,7 +88,6 @@ async def main(directory, credentials):
         open_listener(credentials=credentials, name="application", directory=directory) as listener,
         anyio.create_task_group() as tasks,
     ):
-        assert not hasattr(listener, "pick"), "this is not the listener of 0.5.0"
         await listener.wait_ready(90)
         tasks.start_soon(show_state_when_asked, listener, listener.applied)
         with anyio.open_signal_receiver(signal.SIGTERM) as signals:
@@ -122,13 +122,12 @@ def init_with(cluster, version):
 @contextmanager
 def site_of(number, folder, journal=None):
     """A site that the version ``number`` has made, with all its processes running."""
-    oldest = released("0.5.0", folder)
-    old = oldest if number == oldest.number else released(number, folder)
+    old = released(number, folder)
     with LocalCluster(folder / "cluster", voters=3, journal=journal) as cluster:
         init_with(cluster, old)
         credentials = cluster.credentials()
         with connect_blocking(cluster.config_path, credentials, deadline_s=DEADLINE_S) as admin:
-            site = Site(cluster, admin, old, oldest)
+            site = Site(cluster, admin, old)
             site.start()
             yield site
 
@@ -136,12 +135,10 @@ def site_of(number, folder, journal=None):
 class Site:
     """The processes of a cluster, and what its operator does with them."""
 
-    def __init__(self, cluster, admin, old, oldest):
+    def __init__(self, cluster, admin, old):
         self.cluster, self.admin = cluster, admin
         self.old = old
         """The version from which the cluster is upgraded."""
-        self.oldest = oldest
-        """The version of the listeners that are never upgraded."""
         self.tools = old
         """The version of the operator's `trex`."""
 
@@ -177,7 +174,7 @@ class Site:
         for name, version in zip(WRITERS, (self.old, NEW), strict=True):
             self.start_program(name, WRITER, version, name)
         self.start_application()
-        for name, version in zip(STORES, (self.oldest, self.old), strict=True):
+        for name, version in zip(STORES, (self.old, self.old), strict=True):
             self.start_store(name, version)
         self.start_worker(self.old)
         self.until_more_writes()
@@ -198,7 +195,7 @@ class Site:
 
     def start_application(self):
         arguments = self.cluster.directory / "application", self.cluster.credentials("listener")
-        child = self.start_program("application", APPLICATION, self.oldest, *arguments)
+        child = self.start_program("application", APPLICATION, self.old, *arguments)
         child.wait_for_line("^application runs", DEADLINE_S)
 
     def start_voter(self, voter, version):

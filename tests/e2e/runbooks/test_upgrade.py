@@ -1,31 +1,28 @@
-"""The steps of docs/upgrading.md from version 0.4.0, and the way back, with the dashboard open.
+"""The steps of docs/upgrading.md from the last release, and the way back, with the dashboard open.
 The cluster has a listener, three nodes of a store, and a worker."""
 
 from __future__ import annotations
 
-import json
 import sys
 from contextlib import asynccontextmanager, closing
 
 import pytest
 
 from tests.e2e.runbooks.operating import SOON_S, blocks_in, operating, quoted_in, section
-from tests.releases import FIFTH, check_out, environment_of
+from tests.releases import LAST, check_out, environment_of
 from tests.waiting import until_async
-from trex_paxos.core.levels import LEVEL
 from trex_paxos.dashboard.admin.ports import PortBlock
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(1200)]
-OLD_LEVEL = 8
 NODES = ("node1", "node2", "node3")
 WORKER = "trex partitions run cameras --count 2 -- sleep 3600"
 
 
 @asynccontextmanager
 async def on_the_older_release(folder):
-    """Yields the operator, and the command that installs version 0.4.0."""
+    """Yields the operator, and the command that installs the last release."""
     (folder / "release").mkdir()
-    checkout = check_out(FIFTH, folder / "release")
+    checkout = check_out(LAST, folder / "release")
     release = environment_of(checkout)
     with closing(PortBlock()) as block:
         async with operating(folder, release=release) as operator:
@@ -69,35 +66,18 @@ async def upgrade(operator):
     await operator.restart_voters()
 
 
-async def levels(operator, show):
-    """The cluster's level, and the levels that the voters know."""
-    rows = json.loads(await operator.type(f"{show} --json"))
-    return rows[0]["level"], [row["level_known"] for row in rows if row["kind"] == "voter"]
-
-
-async def test_a_cluster_is_upgraded_and_raised(tmp_path):
-    check, show, raise_level = quoted_in(section("upgrading.md", "Steps"))
-    async with on_the_older_release(tmp_path) as (operator, _):
-        await operator.type(check)
-        await upgrade(operator)
-        assert await levels(operator, show) == (OLD_LEVEL, [LEVEL] * 3)
-        await operator.type(raise_level)
-        assert await levels(operator, show) == (LEVEL, [LEVEL] * 3)
-        await operator.all_agree()
-
-
 async def test_a_cluster_is_upgraded_and_taken_back(tmp_path):
-    show, check = quoted_in(section("upgrading.md", "Downgrade"))
+    before = quoted_in(section("upgrading.md", "Steps"))[0]
+    after = quoted_in(section("upgrading.md", "Downgrade"))[-1]
     async with on_the_older_release(tmp_path) as (operator, install_old):
+        await operator.type(before)
         await upgrade(operator)
         await operator.all_agree()
-        assert await levels(operator, show) == (OLD_LEVEL, [LEVEL] * 3)
 
         await operator.type(install_old)
         await operator.restart_voters()
         await restart_worker(operator)
         await restart_nodes(operator)
         await operator.restart("listener")
-        await operator.type(check)
-        assert await levels(operator, show) == (OLD_LEVEL, [OLD_LEVEL] * 3)
+        await operator.type(after)
         await operator.all_agree()

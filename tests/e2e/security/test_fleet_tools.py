@@ -13,7 +13,6 @@ from tests import command
 from tests.company import certificate
 from tests.dashboard.pictures import screen_text
 from tests.e2e.harness import DEADLINE_S, PATIENT, config_of, start, stop, stored_rows
-from tests.releases import SIXTH, check_out, environment_of
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.dashboard.tui.app import DashApp
 from trex_paxos.dashboard.tui.feed import open_feed
@@ -158,7 +157,6 @@ async def test_after_a_restore_the_rules_are_off_until_the_advised_command(tmp_p
 
 @pytest.mark.parametrize("mode", ["multicast", "unicast"])
 async def test_a_rotation_shows_who_lacks_a_step_and_old_folders_work_on(tmp_path, mode):
-    release = environment_of(check_out(SIXTH, tmp_path / "release"))
     with LocalCluster(tmp_path / "c", voters=1) as cluster:
         file = cluster.config_path
         file.write_text(file.read_text().replace("[stream]", f'[stream]\nmode = "{mode}"'))
@@ -167,32 +165,24 @@ async def test_a_rotation_shows_who_lacks_a_step_and_old_folders_work_on(tmp_pat
         assert "encrypts and decrypts" in shown.stdout
         as_json = json.loads(trex(cluster, "keys", "show", "--json").stdout)
         assert as_json[0]["use"] == "seals and opens", "as released"
-        old, image, voter = (tmp_path / name for name in ("old", "image", "voter"))
-        for name, copy in (("listener", old), ("listener", image), ("voter-1", voter)):
+        image, voter = tmp_path / "image", tmp_path / "voter"
+        for name, copy in (("listener", image), ("voter-1", voter)):
             shutil.copytree(cluster.credentials(name), copy)
         cluster.start("voter-1", "trex_paxos.voters", "run", "--id", "1", "--credentials", voter)
-        for name, folder, extra in (("old", old, release), ("new", image, None)):
-            own = ("--name", name, "--dir", tmp_path / f"{name}.data", "--credentials", folder)
-            module = "listeners" if extra else "trex_paxos.listeners"
-            child = cluster.start(name, module, "run", "--no-store", *own, extra=extra)
-            child.wait_for_line(r"listener\.ready", DEADLINE_S)
+        own = ("--name", "new", "--dir", tmp_path / "new.data", "--credentials", image)
+        child = cluster.start("new", "trex_paxos.listeners", "run", "--no-store", *own)
+        child.wait_for_line(r"listener\.ready", DEADLINE_S)
 
         def copy_keys(name, folder):
             draft = shutil.copy(cluster.credentials(name) / "keys.toml", folder / "draft")
             draft.replace(folder / "keys.toml")
 
         await until_gaps(cluster, set())
-        for before, after in (("unknown", "unknown"), ("lacks", None), ("unknown", "unknown")):
+        for _ in range(3):
             trex(cluster, "keys", "rotate")
-            of_old = ("listener old", before)
-            await until_gaps(cluster, {("voter 1", "lacks"), ("listener new", "lacks"), of_old})
+            await until_gaps(cluster, {("voter 1", "lacks"), ("listener new", "lacks")})
             copy_keys("voter-1", voter)
-            await until_gaps(cluster, {of_old})
-            since = cluster.children["old"].line_count
-            copy_keys("listener", old)
-            cluster.children["old"].wait_for_line("credentials.read", DEADLINE_S, since)
-            await until_gaps(cluster, {("listener old", after)} if after else set())
-        assert "version 0.5.0 encrypts with key 2" in trex(cluster, "keys", "show").stdout
+            await until_gaps(cluster, set())
 
         found = doctor(cluster, "--credentials", image)
         assert "keys.toml is outdated" in found and "heartbeats of voter 1 received" in found

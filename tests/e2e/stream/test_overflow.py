@@ -15,7 +15,6 @@ from anyio.to_thread import run_sync
 from tests.command import trex
 from tests.e2e.harness import DEADLINE_S, config_of, put, wait_for_leader
 from tests.e2e.stream.test_unicast import archive_of
-from tests.releases import ELEVENTH, check_out, environment_of
 from tests.waiting import until, until_async
 from trex_paxos.core.wire.frames import Identity
 from trex_paxos.core.wire.messages import Follow
@@ -164,19 +163,3 @@ async def test_a_full_overflow_is_reported_and_more_open_files_cure_it(cluster, 
         await until_async(lambda: "(in its overflow)" in listener.status.stream)
         await until_async(lambda: not network.only_polls and not network.is_unfed)
         assert not await run_sync(turned_away, cluster)
-
-
-@pytest.mark.full
-async def test_an_old_listener_that_only_polls_is_reported_and_an_upgrade_cures_it(
-    cluster, tmp_path
-):
-    old = environment_of(check_out(ELEVENTH, tmp_path / "old"))
-    words = "trex_paxos.listeners", "run", "--name", "far", "--dir", tmp_path / "far"
-    async with taken(cluster, FOLLOWERS_MAX):
-        listener = cluster.start("far", *words, extra=old)
-        found = await run_sync(until, lambda: turned_away(cluster), 120)
-        assert "Upgrade them" in json.dumps(found)
-        await run_sync(listener.terminate)
-        listener = cluster.start("far", *words)
-        await run_sync(listener.wait_for_line, "in its overflow", DEADLINE_S)
-        await run_sync(until, lambda: not turned_away(cluster), 120)

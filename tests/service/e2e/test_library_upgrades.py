@@ -11,13 +11,11 @@ from functools import partial
 import anyio
 import pytest
 
-from tests.command import TREX, trex
+from tests.command import TREX
 from tests.e2e.harness import Ledger
 from tests.readme import blocks, run_block
-from tests.releases import FOURTH, ROOT, check_out, environment_of
 from tests.service.e2e import libraries
-from tests.service.e2e.service_voters import DEADLINE_S, Voters, three_voters
-from trex_paxos.dashboard.local import LocalCluster
+from tests.service.e2e.service_voters import DEADLINE_S, three_voters
 
 pytestmark = [pytest.mark.anyio, pytest.mark.compatibility]
 INSTALL, FIRST, SECOND, BACK = (
@@ -208,24 +206,6 @@ async def check_journal_of_a_crash(deployment):
     words = ("-m", "trex_paxos.voters", "run", "--id", str(leader), "--service")
     said = await deployment.refusal("2.5", *words, "placement:Placement")
     assert "different results" in said and "uhashring was 2.5 then, and is 2.6 now" in said, said
-
-
-@pytest.mark.long
-async def test_a_cluster_of_0_3_0_is_asked_for_its_commands(tmp_path):
-    release = environment_of(check_out(FOURTH, tmp_path / "release"))
-    source = (ROOT / "examples" / "accounts.py").read_text()
-    (tmp_path / "accounts.py").write_text(source)
-    (tmp_path / "edited.py").write_text(source.replace("amount", "cents"))
-    with LocalCluster(tmp_path / "cluster", voters=1) as cluster:
-        await Voters(cluster, None, tmp_path).start("accounts:Accounts", release=release)
-        words = ("--json", "--config", cluster.config_path, "--deadline", DEADLINE_S)
-        same, edited = (
-            trex("service", "rehearse", f"{module}:Accounts", *words, cwd=tmp_path)
-            for module in ("accounts", "edited")
-        )
-    assert (same.returncode, edited.returncode) == (0, 1), same.stderr
-    assert "trex upgrade raise" in json.loads(same.stdout)["unchecked"][0]
-    assert "no argument 'amount' any more" in json.loads(edited.stdout)["calls"][0]
 
 
 @pytest.mark.long

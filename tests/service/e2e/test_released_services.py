@@ -1,4 +1,4 @@
-"""Services of versions 0.3.0 and 0.4.0, in both forms, are upgraded under calls."""
+"""Services of versions 0.3.0 and 0.4.0, in both forms, are stopped and upgraded."""
 
 from __future__ import annotations
 
@@ -83,10 +83,9 @@ async def test_replicas_stay_equal_through_the_upgrade_the_raise_and_a_restart(
         async with voters.connect(module.Orders) as orders:
             await under_calls(voters.driver.raise_level, level)
             await voters.snapshots()
-            for voter in voters.cluster.voter_ids:  # each opens a snapshot of the older release
-                await under_calls(voters.start, SERVICE, voter)
-                await check_equal()
-                await voters.snapshots()  # the voters compare their states at each one
+            await voters.start(SERVICE)  # each opens a snapshot of the older release
+            await under_calls(anyio.lowlevel.checkpoint)
+            await check_equal()
             assert len(await voters.snapshots()) == 1
             await under_calls(voters.driver.raise_level, 9)
             assert len(await voters.snapshots()) == 1

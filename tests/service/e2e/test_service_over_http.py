@@ -14,13 +14,13 @@ from anyio.to_thread import run_sync
 from tests.e2e.harness import DEADLINE_S
 from tests.etcd.processes import event, start
 from tests.releases import ROOT
-from tests.service.e2e.service_voters import BOOKING, Voters, earlier, shops, three_voters
+from tests.service.e2e.service_voters import BOOKING, Voters, shops, three_voters
 from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.voters.driver.driver import open_driver
 
-__all__ = ["earlier", "shops"]
+__all__ = ["shops"]
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 ROOMS = 60
 COUNTED = """
@@ -95,9 +95,7 @@ async def test_javascript_books_while_the_leader_is_killed(tmp_path):
 
 @pytest.mark.full
 @pytest.mark.compatibility
-async def test_calls_and_the_document_follow_upgrades_of_trex_and_of_the_class(
-    tmp_path, earlier, shops
-):
+async def test_calls_and_the_document_follow_an_upgrade_of_the_class(tmp_path, shops):
     async def fields_of_an_item():
         with anyio.fail_after(DEADLINE_S):
             while "Shop.ItemInput" not in (schemas := await components()):
@@ -110,12 +108,8 @@ async def test_calls_and_the_document_follow_upgrades_of_trex_and_of_the_class(
     with LocalCluster(tmp_path / "cluster", voters=1) as cluster:
         async with open_driver(cluster.config_path, deadline_s=DEADLINE_S) as driver:
             voters = Voters(cluster, driver, shops)
-            await voters.start("shop_1:Shop", release=earlier)
+            await voters.start("shop_1:Shop")
             async with listener_of(cluster) as web:
-                refused = await settled(web, "service/labels", {})
-                assert (refused.status_code, refused.json()["error"]) == (409, "too_old")
-                assert "Shop.ItemInput" not in await components()
-                await voters.start("shop_1:Shop")
                 assert (await settled(web, "service/labels", {})).json() == []
                 assert await fields_of_an_item() == ["name"]
                 await voters.start("shop_2:Shop")

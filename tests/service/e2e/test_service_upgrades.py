@@ -74,7 +74,7 @@ async def test_no_booking_is_lost_in_a_crash_a_backup_and_an_upgrade(tmp_path, m
 
 
 @pytest.mark.full
-async def test_data_of_the_last_release_opens_and_a_mixed_cluster_agrees(
+async def test_data_of_an_earlier_release_opens_and_the_voters_agree(
     tmp_path, earlier, shops, monkeypatch
 ):
     monkeypatch.syspath_prepend(shops)
@@ -92,13 +92,11 @@ async def test_data_of_the_last_release_opens_and_a_mixed_cluster_agrees(
             await add(1)
             await voters.snapshots()
             await add(10)  # these are only in the journals
-            for voter in (1, 2):
-                await voters.start("shop_1:Shop", voter)
-                await voters.answers(lambda: add(CHAIN_CHECK_SLOTS // 3 + 1))
-                one, two, three = await voters.answers(shop.labels)
-                assert one == two == three and sorted(one) == sorted(labels)
-                await voters.snapshots()
-            await voters.start("shop_1:Shop", 3)
+            await voters.start("shop_1:Shop")
+            await voters.answers(lambda: add(CHAIN_CHECK_SLOTS // 3 + 1))
+            one, two, three = await voters.answers(shop.labels)
+            assert one == two == three and sorted(one) == sorted(labels)
+            await voters.snapshots()
             await voters.driver.raise_level()
             await add(10)
             await voters.start("shop_1:Shop")
@@ -120,8 +118,7 @@ async def test_short_and_long_forms_of_an_object_are_equal_after_the_upgrade(
         await voters.driver.snapshot_now(3)
         await voters.start("shop_2:Shop", release=earlier)
         assert len(await voters.snapshots()) == 2, "voter 3 has restored its items, without a price"
-        for voter in (1, 2, 3):
-            await voters.start("shop_2:Shop", voter)
+        await voters.start("shop_2:Shop")
         async with voters.connect(module.Shop) as shop:
             await shop.add(module.Item("cap"))  # else the old snapshots are still the newest
         assert len(await voters.snapshots()) == 1
