@@ -94,7 +94,7 @@ async def take(driver: Driver, credentials: Credentials, voter: int, deadline_s:
     else:
         raise Unavailable(f"voter {chosen} deletes its snapshots faster than they are read")
     try:
-        name = name_to_record(machines.machine_of(status), decode_snapshot(data))
+        name = name_to_record(status.machine, decode_snapshot(data))
     except SnapshotError as error:
         raise Unavailable(f"the snapshot of voter {chosen} arrived damaged: {error}") from error
     tail = SeedTail(driver.cluster.cluster_id_bytes, driver.cluster.name, machine=name)

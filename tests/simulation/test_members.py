@@ -7,7 +7,6 @@ import pytest
 from tests.partitions.simulation.network import running
 from tests.simulator.members import programs
 from tests.simulator.members.fleet import Fleet
-from tests.simulator.members.older import older_release
 from tests.simulator.members.programs import Machine, Operator, Server
 from tests.simulator.members.storm import FAULTS, PLAIN_DRAINS, RING_FAULTS, simulate, simulate_ring
 
@@ -34,12 +33,6 @@ def test_the_rules_hold_under_every_kind_of_fault():
 def test_the_rules_hold_under_faults_of_a_whole_ring():
     seen = sum(map(simulate_ring, range(6)), Counter())
     assert not {*RING_FAULTS, *PLAIN_DRAINS, "a member returns from a total silence"} - seen.keys()
-
-
-def test_the_rules_hold_beside_0_6_0(tmp_path):
-    with older_release(tmp_path) as older:
-        seen = sum((simulate_ring(seed, older=older) for seed in range(4)), Counter())
-    assert not {"a voter of 0.6.0 leads", "a holder is of 0.6.0", "a silence is total"} - set(seen)
 
 
 def test_a_seed_repeats_itself():

@@ -65,7 +65,7 @@ class VoterChange:
             return
         if known is None:
             self._goal_slot = max(self._goal_slot, reply.fixed)
-        has_stored = not reply.writes  # an older voter must be taken on trust
+        has_stored = False
         if known is not None and known.incarnation == incarnation:
             has_stored = known.has_stored or reply.writes != known.reply.writes
         self._replies[voter] = _ProbeReply(incarnation, reply, has_stored)

@@ -288,24 +288,17 @@ class VoterComparison:
         return min(sorted(slots, reverse=True)[: self._majority - 1])
 
     def compared(self) -> tuple[Compared, ...]:
-        """This voter's findings, to send to the other voters.
-
-        A voter of an older version gives way to any majority that reports equal hashes. So while
-        this voter differs from such a voter, equal hashes are reported only if this voter's own
-        restore is known not to be the cause.
-        """
-        peers = self._peers
-        is_mute = any(p.restored is None and p.since() and not p.is_witness for p in peers.values())
+        """This voter's findings, to send to the other voters."""
         return tuple(
             Compared(
                 *disk,
                 peer.results.differs,
                 peer.states.differs,
-                0 if is_mute else peer.results.equal,
-                0 if is_mute else peer.states.equal,
+                peer.results.equal,
+                peer.states.equal,
                 peer.is_witness,
             )
-            for disk, peer in peers.items()
+            for disk, peer in self._peers.items()
         )
 
     def divergence(self) -> Divergence | None:

@@ -485,12 +485,11 @@ class _Turn:
     def on_stale_journal(self, message: StaleJournal) -> None:
         config = self.config
         # R10: a rolled-back disk may have forgotten votes. But the message may be late, and meant
-        # for an earlier start or for a disk that this one has replaced. Older versions name no
-        # disk, and send 0.
+        # for an earlier start or for a disk that this one has replaced.
         if (
             message.reason == ROLLED_BACK
             and message.expected > config.boot
-            and message.incarnation in (0, config.incarnation)
+            and message.incarnation == config.incarnation
         ):
             self.set(
                 halted=f"the cluster knows boot {message.expected} of this voter, but its journal "

@@ -92,13 +92,7 @@ class Freshness:
 
 def age_in(tip: StreamTip) -> int:
     """The age of the slot in a voter's heartbeat when the heartbeat was sent, or NEVER."""
-    digest = tip.digest
-    if digest.age_ms is not None:
-        return digest.age_ms
-    # Voters up to 0.5.0 only report their contact with a majority, and not if they vote alone.
-    if tip.leading:
-        return 0 if len(digest.heard_ms) == 1 else max(0, digest.quorum_age_ms)
-    return digest.quorum_age_ms if digest.role == "follower" else NEVER
+    return NEVER if tip.digest.age_ms is None else tip.digest.age_ms
 
 
 class _TipDates:
@@ -196,12 +190,10 @@ class ListenerFreshness(Freshness):
         """Take the answer of ``voter`` to a poll that was sent at ``asked_ms``: the voter's newest
         slot and its age. Returns True if the voter is stale (A4).
 
-        Voters up to 0.5.0 report no age. The caller then asks a majority, and passes its answer
-        with 0 for both ``voter`` and ``age_ms``.
+        An answer without an age, as from an archive that has just started, confirms nothing. The
+        result of a read barrier is passed with 0 for both ``voter`` and ``age_ms``.
         """
-        if age_ms is None:
-            return not self.is_recent(asked_ms)
-        if age_ms < 0:
+        if age_ms is None or age_ms < 0:
             return True
         at_ms = asked_ms - age_ms  # A3
         self._confirm_by_tip(slot, age_ms, at_ms)

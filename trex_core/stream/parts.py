@@ -6,8 +6,7 @@ was forged. The parts are therefore the leaves of a Merkle tree, and each carrie
 root. Only parts with the same root are joined. A forged part leads to a different root, so it never
 mixes with the genuine parts.
 
-Every node splits a value in the same way, so any node can repair any part. The exception is version
-0.2.0, which makes larger parts. A listener that receives both kinds requests the whole value again.
+Every node splits a value in the same way, so any node can repair any part.
 
 This module does no I/O and reads no clock.
 """
@@ -29,8 +28,6 @@ STREAM_VALUE_BYTES_MAX: Final = 72 << 10
 and the envelope. Listeners fetch larger values by catch-up."""
 PART_BYTES: Final = 864
 """Bytes of the value in each part but the last."""
-RECEIVED_PART_BYTES_MAX: Final = 960
-"""Bytes in each part that version 0.2.0 sends. Such parts are accepted too."""
 PARTS_MAX: Final = -(-STREAM_VALUE_BYTES_MAX // PART_BYTES)
 """Maximum number of parts of one value."""
 NODE_BYTES: Final = 16
@@ -99,7 +96,7 @@ def well_formed(part: StreamPart) -> bool:
     return (
         0 <= part.index < part.count
         and 1 < part.count <= PARTS_MAX
-        and 0 < len(part.data) <= RECEIVED_PART_BYTES_MAX
+        and 0 < len(part.data) <= PART_BYTES
         and len(part.path) == (part.count - 1).bit_length() * NODE_BYTES
     )
 
@@ -113,14 +110,9 @@ def _root(part: StreamPart) -> bytes:
     return node
 
 
-def held_parts(request: RepairRequest) -> dict[int, int] | None:
-    """For each slot, the parts that the sender of ``request`` holds, one bit per part.
-
-    None if the sender is of an older version, and cannot use parts.
-    """
-    if request.held is None:
-        return None
-    return {slot: int.from_bytes(mask[:_MASK_BYTES], "little") for slot, mask in request.held}
+def held_parts(request: RepairRequest) -> dict[int, int]:
+    """For each slot, the parts that the sender of ``request`` holds, one bit per part."""
+    return {slot: int.from_bytes(mask[:_MASK_BYTES], "little") for slot, mask in request.held or ()}
 
 
 def _run(part: StreamPart, value: bytes) -> StreamRun:
@@ -217,8 +209,6 @@ class PartJoiner:
         Otherwise ``request`` must not suppress this listener's own request.
         """
         theirs = held_parts(request)
-        if theirs is None:
-            return self._done + 1 not in self._keys
         return not any(
             mask & ~self._mask(slot) for slot, mask in theirs.items() if slot > self._done
         )

@@ -92,7 +92,7 @@ class _Requested(msgspec.Struct):
 
     first: int
     last: int
-    held: dict[int, int] | None
+    held: dict[int, int]
     index: int = 0
     parts_sent: int = 0
 
@@ -242,9 +242,9 @@ class RepairCache:
 
         The range is cut to the cached slots, and to REPAIR_SLOTS_MAX. The request is dropped if no
         slot is left, the queue is full, or the same request is queued. ``held`` says for each slot
-        which parts of a large value the sender has (``parts.held_parts``); with None, no parts are
-        sent.
+        which parts of a large value the sender has (``parts.held_parts``).
         """
+        held = held or {}
         first = max(first, self.first)
         last = min(last, first + REPAIR_SLOTS_MAX - 1, self.last)
         if first > last:
@@ -294,9 +294,9 @@ class RepairCache:
 
     def _next_part(self, wanted: _Requested, now_s: float) -> PartPiece | None:
         """The next part of the request's first slot that the listener lacks, and that was not
-        repaired a moment ago. None if no such part is left, or the request may get no (more) parts.
+        repaired a moment ago. None if no such part is left, or the request may get no more parts.
         """
-        if wanted.held is None or wanted.parts_sent >= REPAIR_PARTS_MAX:
+        if wanted.parts_sent >= REPAIR_PARTS_MAX:
             return None
         held = wanted.held.get(wanted.first, 0)
         while (part := self.part(wanted.first, wanted.index)) is not None:

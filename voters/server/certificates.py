@@ -10,8 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from msgspec.structs import replace
-
 from trex_paxos.core.access import Holder
 from trex_paxos.core.access.chains import Chain, has_same_key
 from trex_paxos.core.access.issuers import ISSUERS_MAX, authority_id, authority_of, issuers_of
@@ -21,7 +19,6 @@ from trex_paxos.core.monitoring.certificates import (
     CertificateUses,
     Standing,
     first_to_end,
-    is_due,
     is_issuer_due,
     of_listener,
     standing_of,
@@ -31,13 +28,6 @@ from trex_paxos.core.wire.messages import EndingCertificate, ListenerReport, Sta
 from trex_paxos.voters.net.clients import ClientConnection
 
 ISSUER_KEPT_MS: Final = 24 * 3_600_000
-
-
-def _ending_at(holder: Holder, until_s: int) -> Holder:
-    """The certificate of an older client, which reports only the expiry of its newest one. A
-    renewal usually has the same life as the certificate of the connection."""
-    life_s = holder.not_after_s - holder.not_before_s
-    return replace(holder, not_before_s=until_s - life_s, not_after_s=until_s)
 
 
 def _due_issuers(client: ClientConnection, now_s: float) -> Iterator[EndingCertificate]:
@@ -93,10 +83,8 @@ class CertificateWatch:
             return  # the connection's certificate has probably been renewed since
         if not until_s:
             standing = standing_of(holder, now_ms / 1000)
-        elif request.is_certificate_due is None:
-            standing = Standing(until_s, is_due(_ending_at(holder, until_s), now_ms / 1000))
         else:
-            standing = Standing(until_s, request.is_certificate_due, holder.is_outside)
+            standing = Standing(until_s, bool(request.is_certificate_due), holder.is_outside)
         before = self._connected.pop(client, Standing())
         self.uses.used(holder.grant.name, standing, now_ms, replaces_s=before.until_s)
         if until_s and standing.is_due:

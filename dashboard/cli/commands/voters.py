@@ -328,7 +328,10 @@ def _words(found: dict[int, Status | Unavailable], judged: Health) -> list[str]:
     eras = eras_of(found)
     lines += (f"{each}." for each in coming(eras))
     if eras is None:
-        return [*lines, "The voters cannot be changed: they run an older version, or never ran."]
+        return [
+            *lines,
+            "The voters cannot be changed before the first slot is committed.",
+        ]
     if not judged.has_majority:
         lines.append(judged.advice)
     failed = sum(not each.counts for each in judged.voters)

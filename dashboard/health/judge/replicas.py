@@ -10,16 +10,14 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from msgspec.structs import replace
-
 from trex_paxos.core.machine import METADATA
 from trex_paxos.core.metadata.rings.specs import FEWER_TOKENS
 from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.core.monitoring import alarms
-from trex_paxos.core.wire.messages import ComparedSoFar, Divergence, Status
+from trex_paxos.core.wire.messages import ComparedSoFar, Status
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import count
-from trex_paxos.dashboard.health.evidence.evidence import Evidence, Report
+from trex_paxos.dashboard.health.evidence.evidence import Evidence
 from trex_paxos.dashboard.health.evidence.majority import listed
 from trex_paxos.dashboard.health.finding import HERE, Finding, Level, first_of, well
 from trex_paxos.dashboard.health.judge import feature_levels
@@ -137,17 +135,6 @@ def _node_versions(evidence: Evidence) -> Iterator[tuple[str, str]]:
         yield f"listener {each.report.name}", each.report.version
 
 
-def _divergence(report: Report) -> Divergence | None:
-    """How the reporting voter differs from other voters; None if it reports no difference.
-
-    ``outvoted`` (a majority agrees against the voter) is cleared for a voter of an older version.
-    Such a voter ignores that restoring a snapshot may cause a difference, so its flag proves
-    nothing.
-    """
-    found = report.divergence
-    return replace(found, outvoted=False) if found and found.restored is None else found
-
-
 def voter_alarms(evidence: Evidence) -> Iterator[Finding]:
     """Report each voter whose state differs, or whose snapshots, archive or credentials fail.
 
@@ -156,9 +143,9 @@ def voter_alarms(evidence: Evidence) -> Iterator[Finding]:
     voters are at fault.
     """
     reports = evidence.reports
-    outvoted = {v for v, each in reports.items() if (found := _divergence(each)) and found.outvoted}
+    outvoted = {v for v, each in reports.items() if (found := each.divergence) and found.outvoted}
     for voter, report in reports.items():
-        who, found = f"voter {voter}", _divergence(report)
+        who, found = f"voter {voter}", report.divergence
         if found and (found.outvoted or not outvoted.issuperset(found.voters)):
             code, short = "voters_differ", "state differs"
             if found.only_bytes:

@@ -57,7 +57,7 @@ def arrival(evidence: Evidence) -> Iterator[Finding]:
         yield Finding(
             "stream key", "note", "here",
             "the stream key in keys.toml is outdated, and the voters gave the current one",
-            "Only a voter, or a process of 0.5.0 or older, needs a new copy of its folder.",
+            "Only a voter needs a new copy of its folder.",
             "old_stream_key",
         )  # fmt: skip
     if reception.unicast or reception.stream.mode == "unicast":

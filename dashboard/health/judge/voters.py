@@ -26,7 +26,7 @@ from trex_paxos.dashboard.health.evidence.majority import (
 )
 from trex_paxos.dashboard.health.finding import Finding, Level, unchecked, well
 from trex_paxos.dashboard.health.judge.stream import ARCHIVE_CAUSES, NOT_ALLOWED
-from trex_paxos.voters.machines import how_to_start, in_words, machine_of, machine_of_cluster
+from trex_paxos.voters.machines import how_to_start, in_words, machine_of_cluster
 
 TCP_MS_MAX: Final = 300
 """A voter that takes longer than this to send its status is reported as slow."""
@@ -185,7 +185,7 @@ def change(evidence: Evidence) -> Iterator[Finding]:
 def eras_of(found: Mapping[int, Status] | Mapping[int, Status | Unavailable]) -> Eras | None:
     """The voter sets that the most up-to-date voter reports.
 
-    None if no voter reports any, as with older versions.
+    None if no voter reports any.
     """
     known = [each for each in found.values() if isinstance(each, Status) and each.eras is not None]
     return max(known, key=lambda each: each.fixed).eras if known else None
@@ -202,7 +202,7 @@ def machines(evidence: Evidence) -> Iterator[Finding]:
     """Name each voter that runs another state machine than the cluster."""
     name = machine_of_cluster(evidence.statuses.values())
     for voter, status in evidence.statuses.items():
-        if (its := machine_of(status)) not in ("", name):
+        if (its := status.machine) not in ("", name):
             words = f"runs {in_words(its)} instead"
             advice = f"Restart it with {how_to_start(name, voter)}."
             yield Finding("voters", "note", f"voter {voter}", words, advice, "other_machine")

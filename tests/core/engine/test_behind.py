@@ -5,14 +5,12 @@ import pytest
 from tests.core.engine.group import MIB, Group, envelope, serving
 from tests.core.engine.simulation.mixed import old_modules
 from tests.core.engine.test_network import leave_behind, pieces
-from tests.releases import EIGHTH, NINTH, TENTH
 from trex_paxos.core.engine import ahead
 from trex_paxos.core.engine.messages import Entries, SnapshotPart
 from trex_paxos.core.wire.messages import WINDOW_SLOTS_MAX, Accept, Accepted, Ballot, Tip
 from trex_paxos.engine import Engine
 
 FAR = 2 * WINDOW_SLOTS_MAX + 50
-RELEASES = {"0.7.0": EIGHTH, "0.8.0": NINTH, "0.9.0": TENTH}
 
 
 def needed():
@@ -96,14 +94,7 @@ def test_an_engine_without_the_first_slot_accepts_nothing_far_ahead(first, votes
 def engine_of(version):
     if version == "new":
         return Engine
-    return old_modules(RELEASES[version])["trex_paxos.engine"].Engine
-
-
-@pytest.mark.parametrize("asker", [1, 2])
-@pytest.mark.parametrize("version", ["0.7.0", "0.9.0"])
-def test_the_voters_change_beside_a_release_that_tests_no_storage(version, asker):
-    group = serving(classes={2: engine_of(version)})
-    assert group.answer(asker, group[asker].change_voters(remove=[3])).error is None
+    return old_modules()["trex_paxos.engine"].Engine
 
 
 @pytest.mark.parametrize("is_same", [True, False], ids=["same snapshot", "another snapshot"])
@@ -111,12 +102,9 @@ def test_the_voters_change_beside_a_release_that_tests_no_storage(version, asker
     "versions",
     [
         ("new", "new", "new"),
-        ("new", "0.7.0", "new"),
-        ("new", "0.8.0", "new"),
-        ("0.7.0", "new", "new"),
-        ("0.8.0", "new", "new"),
-        ("new", "0.8.0", "0.7.0"),
-        ("0.7.0", "new", "0.8.0"),
+        ("new", "last", "new"),
+        ("last", "new", "new"),
+        ("new", "new", "last"),
     ],
     ids=" ".join,
 )
@@ -137,19 +125,14 @@ def test_a_download_goes_on_at_a_source_of_another_release(versions, is_same):
     group.hold(SnapshotPart)
     group.until(lambda: group.held)
     group.release()
-    takes_pieces = versions[0] == versions[2] == "new"
-    assert pieces(group) == [(0, 0), (0, 64) if takes_pieces else (1, 0)]
+    assert pieces(group) == [(0, 0), (0, 64)]
     (first, _, before), _ = group.sent.pop(SnapshotPart)
     group.paused = {first}
     group.hold()
     assert group.read(3) == group.machines[2].data
     second, _, after = group.sent[SnapshotPart][0]
     assert (first, second, after.digest == before.digest) == (1, 2, is_same)
-    if is_same and takes_pieces:
-        assert pieces(group)[0] == (0, 64 if versions[1] == "new" else 0)
-    else:
-        resumes = is_same and versions[2] != "0.7.0"
-        assert pieces(group)[0] == (1 if resumes else 0, 0)
+    assert pieces(group)[0] == (0, 64 if is_same else 0)
     group.submit(3, b"d")
     group.start(3)
     assert group.read(3) == group.machines[2].data

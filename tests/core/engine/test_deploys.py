@@ -4,7 +4,7 @@ import pytest
 
 from tests.core.engine.group import MIB, Group, Tape, replayed, serving
 from tests.core.engine.simulation.mixed import old_modules
-from tests.releases import EIGHTH, TENTH
+from tests.releases import VERSIONS
 from trex_paxos.core.engine.engine import last_accepted
 from trex_paxos.core.engine.messages import SnapshotPart
 from trex_paxos.core.engine.results import REPLAY_DIFFERS
@@ -211,15 +211,15 @@ def test_many_closes_keep_the_storage_bounded():
     assert max(map(len, group.disks[1])) <= RECORD_BYTES_MAX
 
 
-@pytest.mark.parametrize("release", [EIGHTH, TENTH])
-def test_an_older_release_ignores_the_new_fields_and_its_storage_opens_unchecked(release):
+@pytest.mark.parametrize("release", ["0.7.0", "0.9.0"])
+def test_the_storage_of_a_release_without_checksums_opens_unchecked(release):
     group = with_commands(b"a")
     group.close(1)
     for command in (b"b", b"c"):  # so one checksum is rewritten, and one appended
         group.start(1)
         group.submit(1, command)
         group.tick(5)
-    group.classes = {1: old_modules(release)["trex_paxos.engine"].Engine}
+    group.classes = {1: old_modules(VERSIONS[release])["trex_paxos.engine"].Engine}
     group.start(1)
     assert group.read(1) == b"abc"
     assert not reports(Engine(Changed(), group.disks[1]))

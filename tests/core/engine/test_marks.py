@@ -6,8 +6,6 @@ import msgspec
 import pytest
 
 from tests.core.engine.group import Tape, founded_from, opened, serving
-from tests.core.engine.simulation.mixed import old_modules
-from tests.releases import ELEVENTH
 from trex_paxos.core.engine.comparing import ONLY_SNAPSHOTS_EQUAL, STATE_REPLACED
 from trex_paxos.core.engine.marks import MARKS_MAX, NO_MARKS, Mark, Marks, judge
 from trex_paxos.core.engine.messages import Hashes, SnapshotPart
@@ -321,20 +319,6 @@ def test_a_lasting_divergence_is_not_stored_again():
         group.submit(1, b"x")
         group.tick(50)
     assert group.disks[1][0] is head
-
-
-@pytest.mark.parametrize("old", [1, 3])
-def test_the_last_release_without_marks_works_beside_them_and_opens_their_storage(old):
-    engine = old_modules(ELEVENTH)["trex_paxos.engine"].Engine
-    group = diverged(Quiet, classes={old: engine})
-    assert marks_of(group, 2).held
-    group.classes[2] = engine
-    group.start(2)
-    assert group.read(2) == b"x"
-    replace(group, 2, source=4 - old)
-    assert any(part.marks for *_, part in group.sent[SnapshotPart])
-    assert group.read(2) == group.read(4 - old)
-    assert not any(group[voter].status().dropped for voter in group.founders)
 
 
 def test_a_finding_about_a_slot_that_is_not_applied_again_yet_waits():

@@ -63,10 +63,10 @@ EVENTS = (
     "record near the limit",
 )
 MIXTURES = (
-    "0.7.0 follows today's",
-    "today's follows 0.7.0",
-    "0.7.0 opens a storage of today's",
-    "today's opens a storage of 0.7.0",
+    "the last release follows today's",
+    "today's follows the last release",
+    "the last release opens a storage of today's",
+    "today's opens a storage of the last release",
     "founding: import",
     "founding: backup",
     "disk replaced",
@@ -98,7 +98,7 @@ def test_engines_keep_their_promises():
         raise LookupError(f"no seed has shown {missing}")
 
 
-def test_engines_of_the_first_release_and_of_today_work_together():
+def test_engines_of_the_last_release_and_of_today_work_together():
     seen = sum((simulate(seed, MixedWorld).seen for seed in MIXED_SEEDS), Counter())
     assert [name for name in MIXTURES if not seen[name]] == []
 

@@ -109,7 +109,6 @@ class Voters:
 
     def __init__(self, count=3, *, states_count=True, hides_state=True):
         self.kind = {"states_count": states_count, "hides_state": hides_state}
-        self.older = set()
         self.disks = {voter: (voter, 100 + voter) for voter in range(1, count + 1)}
         self.boots = dict.fromkeys(self.disks, 0)
         self.own, self.sides = {}, {}
@@ -126,9 +125,6 @@ class Voters:
 
     def send(self, sender, to):
         heard, compared = self.sides[sender].fingerprints(), self.sides[sender].compared()
-        if sender in self.older:
-            heard = replace(heard, restored=None, recent=())
-            compared = tuple(replace(each, witness=False) for each in compared)
         self.sides[to].hear(self.disks[sender], self.boots[sender], heard, compared)
         self.sides[to].compare()
 
@@ -244,25 +240,6 @@ def test_equal_states_clear_no_restore_while_results_differ():
     voters = restarted((5, 5, 5))
     voters.have("results", 10, "aab")
     assert not voters.have("states", 10, "aaa")[2].outvoted
-
-
-def test_voters_of_an_older_version_are_no_witnesses_and_clear_no_restore():
-    voters = Voters()
-    voters.older = {1, 2}
-    assert voters.have("states", 10, "aab")[2] == Divergence(
-        10, (1, 2), False, False, 0, (None,) * 2
-    )
-
-
-@pytest.mark.parametrize("restored", [0, 5])
-def test_an_older_voter_hears_that_a_majority_agrees_only_from_witnesses(restored):
-    voters = restarted((restored, restored, 5), hides_state=False)
-    voters.older = {3}
-    voters.have("states", 8, "aaa")
-    voters.have("states", 10, "aab")
-    voters.have("results", 10, "aab")
-    of_second = voters.sides[1].compared()[0]
-    assert (of_second.equal_results, of_second.equal_states) == ((0, 0) if restored else (10, 10))
 
 
 def test_an_alarm_for_other_bytes_lasts_through_an_upgrade_and_ends_with_it():

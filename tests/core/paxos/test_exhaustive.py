@@ -408,7 +408,7 @@ def test_fenced():
         worlds(), (1, 3), (0, 1, 2, 3), (0, 3, 4, 5, 102), (0, 102, 777)
     ):
         after, _ = product.receive(before, sender, m.StaleJournal(reason, expected, disk))
-        assert bool(after.halted) == (reason == 2 and expected > 4 and disk != 777)
+        assert bool(after.halted) == (reason == 2 and expected > 4 and disk == 102)
     product.report("StaleJournal", 8_000, "nothing", "halted")
 
 

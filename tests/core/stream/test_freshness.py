@@ -60,12 +60,9 @@ def test_a_copy_that_is_far_behind_keeps_few_confirmations_and_is_never_too_youn
     assert copy.age_ms(1000) == 0
 
 
-@pytest.mark.parametrize(
-    ("role", "voters", "age_ms"),
-    [("leader", 3, 70), ("leader", 1, 0), ("follower", 3, 70), ("polling", 3, NEVER)],
-)
-def test_the_age_of_an_older_voter_is_that_of_its_majority(role, voters, age_ms):
-    assert age_in(tip(age_ms=None, role=role, quorum_age_ms=70, heard_ms=(0,) * voters)) == age_ms
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_heartbeat_without_an_age_confirms_nothing(role):
+    assert age_in(tip(age_ms=None, role=role, quorum_age_ms=70, heard_ms=(0,) * 3)) == NEVER
 
 
 def test_a_voter_without_a_majority_confirms_nothing_new(listener):
@@ -178,9 +175,9 @@ def test_a_current_log_that_was_far_too_short_must_reach_the_copy(listener, age_
     assert (listener.age_ms(22_000), listener.is_ahead) == (0, False)
 
 
-def test_an_older_voter_is_not_stale_while_a_majority_confirms_the_copy(listener):
+def test_an_answer_without_an_age_confirms_nothing(listener):
     listener.hear_answer(0, slot=0, age_ms=0, asked_ms=5_000)
-    assert not listener.hear_answer(1, slot=0, age_ms=None, asked_ms=6_000)
+    assert listener.hear_answer(1, slot=0, age_ms=None, asked_ms=6_000)
     assert listener.age_ms(6_000) == 1_000
 
 

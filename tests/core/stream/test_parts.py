@@ -99,16 +99,6 @@ def test_the_fullest_run_fits_a_datagram():
     assert len(encode_body(run)) <= DATAGRAM_BODY_BYTES_MAX
 
 
-def test_the_larger_parts_of_an_older_node_are_joined_and_never_mixed_with_ours(monkeypatch):
-    ours = split()
-    monkeypatch.setattr(parts, "PART_BYTES", 960)
-    theirs = split()
-    assert len(ours) == len(theirs) and all(map(well_formed, theirs))
-    one = Joining(*ours[:-1], theirs[-1])
-    assert held_parts(one.request()) == {}
-    assert one.add(*theirs[:-1]) == [run_of()]
-
-
 def test_whatever_is_too_large_for_a_run_has_several_parts():
     assert RUN_VALUES_BYTES_MAX - 5 >= PART_BYTES
 
@@ -128,7 +118,7 @@ def test_64_kib_with_the_longest_key_qualify():
         {"count": PARTS_MAX + 1, "path": bytes(7 * parts.NODE_BYTES)},
         {"count": 5},
         {"data": b""},
-        {"data": bytes(parts.RECEIVED_PART_BYTES_MAX + 1)},
+        {"data": bytes(parts.PART_BYTES + 1)},
         {"path": bytes(2 * parts.NODE_BYTES - 1)},
     ],
     ids=str,
@@ -204,7 +194,7 @@ def test_a_request_names_the_parts_that_are_here():
     one = Joining(*split()[::2], split(slot=7)[3], split(slot=9)[0])
     assert held_parts(one.request(4, 8)) == {5: 0b0101, 7: 0b1000}
     assert held_parts(one.request(1, 4)) == {}
-    assert held_parts(RepairRequest("older", 2, 1, 4)) is None
+    assert held_parts(RepairRequest("other", 2, 1, 4)) == {}
 
 
 def test_forged_parts_do_not_keep_genuine_ones_from_being_requested():
@@ -230,11 +220,3 @@ def test_another_request_serves_only_if_it_brings_all_that_is_missing_here():
     ahead = Joining()
     ahead.joiner.done(5)
     assert ahead.joiner.is_served_by(Joining(genuine[0]).request(5, 6))
-
-
-def test_the_request_of_an_older_listener_brings_no_parts():
-    one, older = Joining(split()[0]), RepairRequest("older", 2, 4, 5)
-    one.joiner.done(3)
-    assert one.joiner.is_served_by(older)
-    one.joiner.done(4)
-    assert not one.joiner.is_served_by(older)

@@ -166,7 +166,7 @@ def test_the_cap_is_kept_and_made_up_for_with_time():
 
 
 def test_what_a_value_too_large_costs_is_nothing_of_the_cap():
-    one = Filled(*[5000] * 30, rate=1)
+    one = Filled(*[STREAM_VALUE_BYTES_MAX + 1] * 30, rate=1, bytes_max=1 << 22)
     one.shelf.request(1, 30)
     for turn in range(5):
         one.shelf.repair(1.0 + turn, one.tell)
@@ -223,12 +223,6 @@ def test_a_part_is_not_repeated_at_once_but_other_parts_of_its_value_are_sent():
     assert one.repaired_parts(1.0) == [(1, 0), (1, 1), (1, 2)]
     one.shelf.request(1, 1, {1: 0b1101})
     assert one.repaired_parts(2.0) == [(1, 1)]
-
-
-def test_an_older_listener_gets_no_parts():
-    one = Filled(5000)
-    one.shelf.request(1, 1, None)
-    assert one.repaired_parts(1.0) == []
 
 
 def test_parts_are_sent_once_and_within_the_cap_however_slowly():

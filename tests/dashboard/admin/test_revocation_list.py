@@ -178,13 +178,8 @@ def test_expired_serials_leave_the_files_of_all_voters_for_good(tmp_path, monkey
         cluster.submit(b"1")
         revokes(cluster, "app")
         set_clocks(monkeypatch, 9, 9)
-        with monkeypatch.context() as patch:
-            new = status.StatusReporter.status
-            patch.setattr(
-                status.StatusReporter, "status", lambda *a: replace(new(*a), prunes_revoked=False)
-            )
-            revokes(cluster, UNKNOWN)
-        assert in_file(cluster, 1) == {serial, UNKNOWN}, "older voters would pass it on again"
+        assert in_file(cluster, 1) == {serial}
+        revokes(cluster, UNKNOWN)
         revokes(cluster, "app")
         for voter, each in cluster.voters.items():
             ticks = each.state.tick + 60  # a voter takes the others' serials once a second

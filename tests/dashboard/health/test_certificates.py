@@ -38,7 +38,6 @@ def test_the_doctor_names_each_certificate_once_and_the_first_first():
     ("ending", "listener_until_s", "words"),
     [
         ((), LATE_S, "No client or listener that the voters have seen"),
-        ((), 0, "Not checked: 1 listener of an older version"),
         (None, LATE_S, "Clients' certificates are not checked"),
     ],
 )

@@ -25,7 +25,6 @@ OUTVOTED = {
     **{voter: {"divergence": Divergence(2048, (5,))} for voter in (1, 2, 3, 4)},
     5: {"divergence": Divergence(2048, (1, 2, 3, 4), outvoted=True, restored=0)},
 }
-OLDER = {5: {"divergence": Divergence(2048, (1, 2, 3, 4), outvoted=True)}}
 UNDECIDED = {5: {"divergence": Divergence(2048, (1,))}}
 ONLY_BYTES = {5: {"divergence": Divergence(2048, (1,), only_bytes=True)}}
 UNWRITABLE = {5: {"snapshot_error": "Shop.stock is not a dict[str, int]"}}
@@ -35,7 +34,6 @@ UNWRITABLE = {5: {"snapshot_error": "Shop.stock is not a dict[str, int]"}}
     ("changes", "code", "check", "level", "words"),
     [
         (OUTVOTED, "voter_diverged", "replicas", "bad", "diverged from voters 1, 2, 3 and 4"),
-        (OLDER, "voters_differ", "replicas", "bad", "diverged from voters 1, 2, 3 and 4"),
         (UNDECIDED, "voters_differ", "replicas", "bad", "differ since slot 2,048"),
         (ONLY_BYTES, "snapshots_differ", "replicas", "warn", "different snapshots than voter 1"),
         (UNWRITABLE, "snapshot_failed", "snapshots", "warn", "Shop.stock is not a dict[str, int]"),

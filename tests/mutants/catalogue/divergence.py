@@ -190,14 +190,6 @@ MUTANTS = (
         "core/monitoring/test_comparison.py::test_equal_states_clear_no_restore_while_results_differ",
     ),
     one(
-        "restored-majority-outvotes-older-voter",
-        "an older voter hears of a majority only from witnesses",
-        "trex_core/monitoring/comparison.py",
-        "0 if is_mute else peer.states.equal",
-        "peer.states.equal",
-        "core/monitoring/test_comparison.py::test_an_older_voter_hears_that_a_majority_agrees_only_from_witnesses",
-    ),
-    one(
         "restored-slot-is-not-recorded",
         "a replica reports its restore",
         "trex_core/replica.py",
@@ -212,14 +204,6 @@ MUTANTS = (
         "replica.hashes.restored = replica.applied",
         "pass",
         "voters/server/test_divergence.py::test_a_restarted_majority_does_not_outvote_the_voter_that_kept_running",
-    ),
-    one(
-        "restored-unknown-is-proof",
-        "the verdict of an older voter is no proof",
-        "dashboard/health/judge/replicas.py",
-        "if found and found.restored is None else",
-        "if False else",
-        "dashboard/health/test_divergence.py::test_all_tools_name_the_voter_at_fault_and_no_other",
     ),
     one(
         "listeners-get-unshared-hashes",

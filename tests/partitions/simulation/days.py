@@ -1,5 +1,5 @@
 """Ordinary bad days of four workers with 24 partitions and default settings. Each day returns its
-figures, so that the same day can be played by the workers of an older release."""
+figures."""
 
 from __future__ import annotations
 
@@ -23,8 +23,7 @@ class PlainWorker(Worker):
     """A program of 0.4.0: its function gives no signs of progress."""
 
     def __init__(self, world, name, works_for_s=math.inf, killers=(), kills_after_s=0.5):
-        is_older = world.older_partitions is not None
-        super().__init__(world, name, is_older=is_older, ttl_ms=TTL_S * 1000)
+        super().__init__(world, name, ttl_ms=TTL_S * 1000)
         self.works_for_s = works_for_s
         self.killers, self.kills_after_s = killers, kills_after_s
 
@@ -105,23 +104,21 @@ class Day:
 
 
 @contextmanager
-def day_of(seed, older=None, workers=4, *, has_fixed_names=False, **options):
-    """``older`` is the class ``Partitions`` of the release that all workers run."""
+def day_of(seed, workers=4, *, has_fixed_names=False, **options):
     with opened(seed, COUNT) as world:
-        world.older_partitions = older
         yield Day(world, workers, has_fixed_names, options)
 
 
-def work_with_an_error_every_12_s(seed, older=None):
-    with day_of(seed, older, works_for_s=12) as day:
+def work_with_an_error_every_12_s(seed):
+    with day_of(seed, works_for_s=12) as day:
         share = day.world.share_worked_on(100)
         day.workers[0].stop()
         return min(share, day.world.share_worked_on(100)), day.world.judge.most_held
 
 
-def work_with_killers(seed, older=None, killers=("7",), after_s=0.5, *, has_fixed_names=False):
+def work_with_killers(seed, killers=("7",), after_s=0.5, *, has_fixed_names=False):
     """The share of work, and the group at the end."""
-    with day_of(seed, older, has_fixed_names=has_fixed_names) as day:
+    with day_of(seed, has_fixed_names=has_fixed_names) as day:
         day.options.update(killers=killers, kills_after_s=after_s)
         for worker in day.workers:
             worker.killers, worker.kills_after_s = killers, after_s
@@ -132,8 +129,8 @@ def work_with_killers(seed, older=None, killers=("7",), after_s=0.5, *, has_fixe
         return day.world.share_worked_on(300), day.world.ask("info")
 
 
-def most_held_in_deployments(seed, older=None, pace_s=15, *, is_clean=False, **names):
-    with day_of(seed, older, **names) as day:
+def most_held_in_deployments(seed, pace_s=15, *, is_clean=False, **names):
+    with day_of(seed, **names) as day:
         if is_clean:
             day.after_a_crash_loop()
         for at in list(range(4)) * 4:
@@ -145,9 +142,9 @@ def most_held_in_deployments(seed, older=None, pace_s=15, *, is_clean=False, **n
         return day.world.judge.most_held
 
 
-def shares_after_a_fixed_release(seed, older=None):
+def shares_after_a_fixed_release(seed):
     """All workers are stopped after a crash loop, and started one by one."""
-    with day_of(seed, older) as day:
+    with day_of(seed) as day:
         day.after_a_crash_loop()
         for worker in day.workers:
             worker.stop()
@@ -158,8 +155,8 @@ def shares_after_a_fixed_release(seed, older=None):
         return sorted(Counter(day.world.worked_on.values()).values())
 
 
-def seconds_until_a_newcomer_helps(seed, older=None):
-    with day_of(seed, older) as day:
+def seconds_until_a_newcomer_helps(seed):
+    with day_of(seed) as day:
         day.after_a_crash_loop()
         day.set_database(is_down=True)
         day.world.clock.run(3)
@@ -167,9 +164,9 @@ def seconds_until_a_newcomer_helps(seed, older=None):
         return day.seconds_until_all_work()
 
 
-def stops_after_an_outage(seed, older=None):
+def stops_after_an_outage(seed):
     """How long each move after the database's return has stopped a partition that worked."""
-    with day_of(seed, older) as day:
+    with day_of(seed) as day:
         world = day.world
         day.set_database(is_down=True)
         world.clock.run(120)
@@ -183,8 +180,8 @@ def stops_after_an_outage(seed, older=None):
         return max(stops_s), len(world.worked_on)
 
 
-def failing_everywhere_after_two_hiccups(seed, older=None, between_s=9):
-    with day_of(seed, older) as day:
+def failing_everywhere_after_two_hiccups(seed, between_s=9):
+    with day_of(seed) as day:
         for rest_s in between_s, 3:
             day.set_database(is_down=True)
             day.world.clock.run(1)
@@ -193,14 +190,14 @@ def failing_everywhere_after_two_hiccups(seed, older=None, between_s=9):
         return day.world.ask("info").failing_everywhere
 
 
-def work_beside_a_crash_loop(seed, older=None, healthy=3, life_s=0.5, **names):
-    with day_of(seed, older, healthy, **names) as day:
+def work_beside_a_crash_loop(seed, healthy=3, life_s=0.5, **names):
+    with day_of(seed, healthy, **names) as day:
         day.crash_loop(1000, life_s)
         day.world.clock.run(30 + 6 * life_s)
         return day.world.share_worked_on(120)
 
 
-def seconds_until_one_of_two_does_all(seed, older=None):
-    with day_of(seed, older, 2) as day:
+def seconds_until_one_of_two_does_all(seed):
+    with day_of(seed, 2) as day:
         day.workers[1].raises = True
         return day.seconds_until_all_work()

@@ -17,9 +17,6 @@ from trex_paxos.voters.client.leases import LeaseKeeper
 class Process:
     """Runs ``program`` with a client. It ends with that: with its ``result``, or its ``error``."""
 
-    client_class = Client
-    keeper_class = LeaseKeeper
-
     def __init__(self, world, name, program):
         self.name = name
         self.is_alive = True
@@ -39,11 +36,11 @@ class Process:
         return self.name
 
     async def _with_client(self, program):
-        keeper = self.keeper_class(self.driver)
+        keeper = LeaseKeeper(self.driver)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(keeper.run)
             try:
-                self.result = await program(self.client_class(self.driver, keeper))
+                self.result = await program(Client(self.driver, keeper))
             except TrexError as error:
                 self.error = error
                 self._world.note(f"a program ends with {type(error).__name__}", self, error)

@@ -9,7 +9,6 @@ from tests.partitions.simulation.judge import CHECKPOINTS, GROUP
 from tests.partitions.simulation.process import Process
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.voters import do
-from trex_paxos.voters.client.base import keeper_of
 
 TTL_S = 3
 STOP_S = 2
@@ -20,13 +19,12 @@ PROGRESS_S = 45
 class Worker(Process):
     """A process that is a worker until :meth:`stop`."""
 
-    def __init__(self, world, name, weight=1, grace_s=0, *, is_older=False, **options):
+    def __init__(self, world, name, weight=1, grace_s=0, **options):
         super().__init__(world, name, self._be_worker)
         self.weight = weight
         self.grace_s = grace_s
-        self.is_older = is_older
         self.options = options
-        """Further arguments of the worker, which an older one lacks."""
+        """Further arguments of the worker."""
         self.must_stop = asyncio.Event()
         self.hangs = False
         """Its functions ignore that they must stop."""
@@ -57,11 +55,8 @@ class Worker(Process):
             with self._world.judge.calling(self, partition):
                 await self._work(client, partition)
 
-        partitions = client.partitions
-        if self.is_older:
-            partitions = self._world.older_partitions(client, keeper_of(client))
         with suppress(ZeroDivisionError):
-            await self._join(partitions, work)
+            await self._join(client.partitions, work)
 
     async def _join(self, partitions, work):
         async with partitions.worker(
@@ -84,8 +79,7 @@ class Worker(Process):
         chance = world.clock.chance_for(self.name, partition.name)
         try:
             while True:
-                if not self.is_older:
-                    partition.alive()  # before the work, where it proves the least
+                partition.alive()  # before the work, where it proves the least
                 if self.stalls:
                     await asyncio.Event().wait()
                 if not self.can_do(partition.name) or (world.is_stormy and chance.random() < 0.05):

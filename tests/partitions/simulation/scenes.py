@@ -24,11 +24,9 @@ AT_ONCE_S = 1
 """A change without faults is over in this time, which is shorter than a lease or a grace time."""
 
 
-def simulate(seed, tell=None, older_partitions=None):
-    """Play ``seed``. Returns how often each case has occurred. With ``older_partitions``, half of
-    the workers are of that release."""
+def simulate(seed, tell=None):
+    """Play ``seed``. Returns how often each case has occurred."""
     with opened(seed, None if seed % 3 == 0 else 1 + seed % 13, tell) as world:
-        world.older_partitions = older_partitions
         try:
             begin(world)
             for _ in range(2):
@@ -52,10 +50,9 @@ def begin(world):
 
 def start(world, name):
     weight, grace_s = world.chance.choice((1, 1, 1, 2, 5)), world.chance.choice((0, GRACE_S))
-    is_older = world.older_partitions is not None and world.chance.random() < 0.5
-    options = {} if is_older else {"progress_s": world.chance.choice((None, PROGRESS_S))}
-    world.trace("# starts:", name, weight, grace_s, is_older, options)
-    return Worker(world, name, weight, grace_s, is_older=is_older, **options)
+    options = {"progress_s": world.chance.choice((None, PROGRESS_S))}
+    world.trace("# starts:", name, weight, grace_s, options)
+    return Worker(world, name, weight, grace_s, **options)
 
 
 def unused_name(world):
@@ -211,7 +208,7 @@ def restart(world):
         before, calls = world.owners, len(world.judge.calls)
         world.chance.choice((worker.stop, worker.kill))()
         world.clock.run(world.chance.uniform(0.2, GRACE_S - AT_ONCE_S))
-        Worker(world, worker.name, worker.weight, worker.grace_s, is_older=worker.is_older)
+        Worker(world, worker.name, worker.weight, worker.grace_s)
         world.settle()
         others = [call for call in world.judge.calls[calls:] if call.process.name != worker.name]
         assert world.owners == before and not others, f"W5: a restart has moved {others}"
@@ -226,12 +223,12 @@ def deploy(world):
     world.judge.most_held = 0
     for worker in workers:
         worker.kill()
-        Worker(world, worker.name, worker.weight, is_older=worker.is_older)
+        Worker(world, worker.name, worker.weight)
         world.clock.run(TTL_S + 2 * AT_ONCE_S)
         assert world.share_worked_on(1) == 1, f"W12: only {world.worked_on} are worked on"
     weights = sorted(worker.weight for worker in workers)
     share = len(world.names) * weights[-1] / (sum(weights) - weights[-2])  # while one is away
-    most = math.ceil(2 * share) if world.older_partitions is None else len(world.names)
+    most = math.ceil(2 * share)
     assert world.judge.most_held <= most, f"W12: a worker has held {world.judge.most_held}"
     world.settle()
 

@@ -32,8 +32,6 @@ class World(Network):
         self.voters = Voters(self.clock, self.judge.applied)
         self.poisoned = set()
         """The partitions whose function raises at every worker."""
-        self.older_partitions = None
-        """The class ``Partitions`` of an older release, if some workers are to run that."""
 
     def operate(self, verb, *arguments):
         """Begin ``client.partitions.verb(GROUP, *arguments)`` in a process of its own."""
@@ -121,7 +119,7 @@ class World(Network):
             assert not is_late, self.why_not_even() or "the group does not come to rest"
         names = sorted(worker.name for worker in self.workers)
         assert self.below(KEYS.workers) == names, "a worker has not joined again"
-        if not all(worker.is_older for worker in self.workers):
+        if self.workers:
             assert not self.below(KEYS.failures), "W10: a partition that works stays a suspect"
             assert set(self.below(KEYS.lives)) <= set(names), "W11: a death is not recorded"
         self.calm_down()

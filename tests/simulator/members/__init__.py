@@ -16,7 +16,4 @@ The clock, the network and the processes are those of ``tests.partitions.simulat
 - MS10. At rest, the tools can tell why a member is down: also that it has not come up for minutes.
 - MS11. A total silence removes nobody for 15 minutes, nor for 20 s after a member has returned.
 - MS12. A member's error follows the cause, at most once a minute.
-- MS13. Listeners of 0.6.0 pick the same members.
-
-Leaders and holders of 0.6.0 must keep MS1 to MS6.
 """

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from msgspec.structs import astuple
-
 from tests.partitions.simulation.network import Network
 from tests.simulator.members.check_rules import OVERDUE_S, judge_rest
 from tests.simulator.members.judge import Judge
@@ -11,8 +9,6 @@ from tests.simulator.members.programs import Machine, Server
 from tests.simulator.members.voters import ControllingVoters
 from trex_paxos.core.metadata.members.conditions import cause_of
 from trex_paxos.core.metadata.members.marks import Cause
-from trex_paxos.core.metadata.members.routing import Routing
-from trex_paxos.core.metadata.rings.specs import ring_of
 
 GRACE_S_MAX = 20
 FAULT_S_MAX = 25
@@ -23,12 +19,10 @@ QUIET_S = 15
 
 
 class Fleet(Network):
-    """Three machines: with a check and a grace time, and with only one of the two. With
-    ``older``, some leaders and holders are of that release."""
+    """Three machines: with a check and a grace time, and with only one of the two."""
 
-    def __init__(self, seed, tell, older=None):
+    def __init__(self, seed, tell):
         super().__init__(seed, tell)
-        self.older = older
         self.judge = Judge(self)
         self.voters = ControllingVoters(self)
         ttl_ms = self.chance.choice((3000, 10_000))
@@ -55,15 +49,6 @@ class Fleet(Network):
             Machine("strict", ttl_ms, None, has_check=True, settings=strict),
         ):
             self.machines[machine.id] = machine
-
-    def compare_picks(self):
-        """Check MS13."""
-        state = self.voters.state
-        new = Routing(ring_of(state), state.members.values())
-        old = self.older.Routing(self.older.ring_of(state), state.members.values())
-        for key in map(str, range(20)):
-            picks, older_picks = (list(map(astuple, each.picks(key, 3))) for each in (new, old))
-            assert picks == older_picks, f"MS13: {picks}, but 0.6.0 picks {older_picks}"
 
     def settle(self):
         """End the faults, and check the rules of rest. A check that fails goes on failing."""
@@ -107,6 +92,6 @@ class Fleet(Network):
             assert found == expected, f"MS4: {machine.id} is {found}, not {expected}: {member}"
             assert not servers or member.address in servers, f"MS4: {servers} have {member}"
             self.note(f"at rest, a member is {found}")
-            if servers and not (holder := self.judge.holders[machine.id]).is_older:
-                judge_rest(holder, member)
+            if servers:
+                judge_rest(self.judge.holders[machine.id], member)
                 self.note(f"at rest, the cause is {cause_of(member)}")

@@ -86,7 +86,7 @@ class Judge:
     def _server_wrote(self, server, member_id, member):
         holder = self.holders.get(member_id, server)
         assert holder is server, f"MS1: {server} writes the member that {holder} holds"
-        if member and not server.is_older:
+        if member:
             judge_write(server, member, self._fleet.clock.now_s)
         lease = member and (member.lease or marks_of(member).lease)
         if lease in self._fleet.voters.state.leases:

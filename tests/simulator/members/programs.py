@@ -59,10 +59,6 @@ class Server(Process):
         self._stopping = anyio.Event()
         self.checks = []
         self.was_paused = False
-        may_be_older = fleet.older and not machine.settings
-        self.is_older = may_be_older and fleet.by_chance(0.5, "a holder is of 0.6.0")
-        if self.is_older:
-            self.client_class, self.keeper_class = fleet.older.Client, fleet.older.LeaseKeeper
 
     def pause(self, seconds):
         self.was_paused = True

@@ -18,12 +18,11 @@ def simulate(seed, tell=None):
     return _play(Fleet(seed, tell), FAULTS, seed)
 
 
-def simulate_ring(seed, tell=None, older=None):
+def simulate_ring(seed, tell=None):
     """The same with six machines, all kinds of checks, and faults of the whole ring."""
-    fleet = Fleet(seed, tell, older)
+    fleet = Fleet(seed, tell)
     fleet.enlarge()
-    # 0.6.0 puts back a drain that was ended without marks.
-    return _play(fleet, RING_FAULTS if older else RING_FAULTS | PLAIN_DRAINS, seed)
+    return _play(fleet, RING_FAULTS | PLAIN_DRAINS, seed)
 
 
 def _play(fleet, faults, seed):
@@ -51,8 +50,6 @@ def _storm(fleet, faults):
         kind, machine = chance.choice(kinds), chance.choice(machines)
         fleet.note(kind, machine.id)
         faults[kind](fleet, machine)
-        if fleet.older:
-            fleet.compare_picks()
 
 
 def _seconds(fleet):

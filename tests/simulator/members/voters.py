@@ -21,7 +21,6 @@ class ControllingVoters(Voters):
         self.step_delay_s = fleet.delay_s
         self._fleet = fleet
         self._memory = MarkMemory()
-        self._older_memory = fleet.older and fleet.older.MarkMemory()
         self._controller = None
         self.elect()
         self._round()
@@ -39,8 +38,6 @@ class ControllingVoters(Voters):
         is_old = is_old or self._fleet.by_chance(0.3, "an old voter leads")
         if is_old:
             self._controller = None
-        elif self._fleet.older and self._fleet.by_chance(0.5, "a voter of 0.6.0 leads"):
-            self._controller = self._fleet.older.MemberController(self._older_memory, self._now_ms)
         else:
             self._controller = MemberController(self._memory, self._now_ms)
 
@@ -52,10 +49,6 @@ class ControllingVoters(Voters):
     def _applied(self, sender, _command, changes):
         self._fleet.judge.applied(sender, changes)
         concerned = self._memory.note(changes, self.state)
-        if self._older_memory:
-            concerned_older = self._older_memory.note(changes, self.state.leases)
-            if self.is_leader_old:
-                concerned = concerned_older
         if self._controller:
             self._controller.changed(self.state, concerned)
             self._propose()

@@ -29,14 +29,10 @@ def named(watch, after_s=0):
     return [each.name for each in watch.ending]
 
 
-@pytest.mark.parametrize(
-    ("shown_days", "reported_days", "names"),
-    [(5, 0, []), (1, 0, ["app"]), (5, 5, []), (1, 1, ["app"]), (1, 5, [])],
-)
-def test_an_older_client_is_judged_by_the_life_of_its_certificate(shown_days, reported_days, names):
-    watch, until_s = CertificateWatch(), reported_days and NOW_S + reported_days * DAY_S
-    request = StatusRequest(1, certificate_until_s=until_s)
-    watch.client_asked(client(shown_days * DAY_S), request, NOW_S * 1000)
+@pytest.mark.parametrize(("days", "names"), [(5, []), (1, ["app"])])
+def test_a_client_that_reports_no_certificate_is_judged_by_that_of_its_connection(days, names):
+    watch = CertificateWatch()
+    watch.client_asked(client(days * DAY_S), StatusRequest(1), NOW_S * 1000)
     assert named(watch) == names
 
 

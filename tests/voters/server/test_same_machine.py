@@ -179,14 +179,14 @@ async def test_a_new_disk_with_the_wrong_machine_stops_and_joins_with_the_right_
             assert (await client.get("a")).value == "b"
 
 
-async def test_a_change_of_voters_names_the_command_and_takes_no_older_voter(tmp_path):
+async def test_a_change_of_voters_names_the_command_and_takes_no_voter_of_another_machine(tmp_path):
     async with cluster_of(TICKETS, tmp_path) as here:
         await here.start()
         leader = (await here.leader()).status()
-    older = replace(leader, voter=2, machine="")
+    other = replace(leader, voter=2, machine=METADATA)
     driver = AsyncMock(Driver)
     driver.find_leader.return_value = leader
-    driver.status_at.side_effect = [Unavailable("it cannot be reached"), older]
+    driver.status_at.side_effect = [Unavailable("it cannot be reached"), other]
     place = [f"{leader.seat.host}:{leader.seat.client_port}"]
     with pytest.raises(Unavailable, match="`trex-voter run --id N --service MODULE:Tickets`"):
         await change_voters(driver, place, deadline_s=0.1)

@@ -47,9 +47,7 @@ NAMES_BYTES_MAX: Final = 960 << 10
 GROUP_CHARS_MAX: Final = 128
 RULES: Final = 12
 """The version of the workers' protocol: the number of the last rule, in this package's list, that
-this program follows. The workers of 0.4.0 follow the rules up to 7, and those of 0.5.0 up to 11."""
-HEALTH_RULES: Final = 11
-"""From this version on, a worker writes and deletes the records below ``health/``."""
+this program follows."""
 _GROUP_NAME: Final = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{GROUP_CHARS_MAX - 1}}}")
 
 _Weight = Annotated[int, msgspec.Meta(ge=1, le=WEIGHT_MAX)]
@@ -162,7 +160,7 @@ class Intake(msgspec.Struct, frozen=True):
 
 class Failure(msgspec.Struct, frozen=True):
     """The record of a failing partition. ``attempts`` identifies the workers that have given the
-    partition up. ``lasted_ms`` is 0; the workers of 0.5.0 need that field."""
+    partition up. ``lasted_ms`` is 0."""
 
     attempts: tuple[tuple[int, int], ...]
     lasted_ms: _Count = 0

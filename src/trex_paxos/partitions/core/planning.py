@@ -22,7 +22,6 @@ from trex_paxos.core.metadata.commands import (
     Txn,
 )
 from trex_paxos.core.metadata.partitions.layout import (
-    HEALTH_RULES,
     Assigned,
     Drain,
     Failure,
@@ -162,12 +161,8 @@ def _intake(seen: Seen, worker: str) -> Intake:
 
 
 def _failures(seen: Seen) -> dict[str, Failure]:
-    """The failure records that count, by partition. A worker of 0.4.0 would never delete a record,
-    so the partitions of such a worker are left out."""
+    """The failure records of the partitions that exist."""
     names = set(seen.partitions) if seen.health.failures else set()
-    for worker, (presence, _) in seen.workers.items():
-        if presence.rules < HEALTH_RULES and worker in seen.assigned:
-            names.difference_update(seen.assigned[worker].record.partitions)
     return {name: stored.record for name, stored in seen.health.failures.items() if name in names}
 
 

@@ -1,4 +1,4 @@
-"""A world in which each start runs today's engine or that of 0.7.0, in the same process."""
+"""A world in which each start runs today's engine or the last release's, in one process."""
 
 import sys
 from collections.abc import Iterable
@@ -12,12 +12,12 @@ from unittest.mock import patch
 
 from tests.core.engine.simulation.host import Host
 from tests.core.engine.simulation.world import CLUSTER, World
-from tests.releases import EIGHTH, check_out
+from tests.releases import LAST, check_out
 from trex_paxos.core.engine.records import read_records
 from trex_paxos.core.engine.results import stored_checksums
 from trex_paxos.engine import Engine, EngineStatus
 
-OLD, NEW = "0.7.0", "today's"
+OLD, NEW = "the last release", "today's"
 
 
 def _take_modules() -> dict[str, ModuleType]:
@@ -26,7 +26,7 @@ def _take_modules() -> dict[str, ModuleType]:
 
 
 @cache
-def old_modules(release: str = EIGHTH) -> dict[str, ModuleType]:
+def old_modules(release: str = LAST) -> dict[str, ModuleType]:
     """The engine of a release and all that it imports. Skips the test if the clone lacks them."""
     with TemporaryDirectory() as folder:
         source = check_out(release, Path(folder)) / "src"

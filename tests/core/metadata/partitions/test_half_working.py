@@ -277,18 +277,13 @@ def tidy(log):
     assert not tidying(log.keys, log.seen)
 
 
-def test_the_failures_of_a_removed_partition_or_at_an_older_worker_are_forgotten():
+def test_the_failures_of_a_removed_partition_are_forgotten():
     log = GroupLog(4)
-    log.join("a", rules=11)  # 0.5.0
+    log.join("a")
     log.plan()
     give_up(log, "a", "0", "removed")
     tidy(log)
     assert list(log.health.failures) == ["0"]
-    log.join("old", rules=7)
-    for transaction in log.planned():
-        log.do(transaction)
-    tidy(log)
-    assert "0" in log.plan()["old"] and not log.health.failures
 
 
 @pytest.mark.parametrize("was_timed_by_0_5_0", [False, True])
