@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.metadata.commands import BYTES_PREFIX, text_or_bytes
+from trex_paxos.dashboard.keyfiles.bulk import skipped_note
 from trex_paxos.dashboard.keyfiles.formats import FileFaultError, Values, listed, unique
 from trex_paxos.runtime.files import TOO_DEEP
 
@@ -21,7 +22,7 @@ class Exported(msgspec.Struct, frozen=True):
 
     ``unnamed`` has the keys that are not UTF-8 text, with the invalid bytes escaped. ``by_hex`` has
     the values of those keys, by the configuration keys that stand for them. ``remarks`` describes
-    the other system's metadata that TRex does not keep.
+    the other system's keys and metadata that TRex does not keep.
     """
 
     values: Values
@@ -101,9 +102,10 @@ def _etcd(text: str) -> Exported:
             'are really empty, add "value": "" to one key'
         )
     leased = [pair.key.decode(errors="replace") for pair in answer.kvs if pair.lease]
+    advice = "A copy would never expire. To copy leases too, use --from-etcd"
     return _exported(
-        ((pair.key, pair.value or b"") for pair in answer.kvs),
-        _remark(leased, "had a lease in etcd. They will not expire in TRex"),
+        ((pair.key, pair.value or b"") for pair in answer.kvs if not pair.lease),
+        (f"{skipped_note(leased)}. {advice}",) if leased else (),
     )
 
 

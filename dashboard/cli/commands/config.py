@@ -45,6 +45,8 @@ DryRun = Annotated[
         "or higher after an error, like `diff`.",
     ),
 ]
+NoDryRun = Annotated[bool, typer.Option("--dry-run", envvar="TREX_CONFIG_DRY_RUN", hidden=True)]
+"""For the commands that have no dry run, and must not write when one is expected."""
 Lease = Annotated[
     int,
     typer.Option(
@@ -74,6 +76,7 @@ def config_put(
     ] = None,
     file: FromFile = None,
     lease: Lease = 0,
+    dry_run: NoDryRun = False,
 ) -> None:
     """Write VALUE at KEY.
 
@@ -81,6 +84,7 @@ def config_put(
 
     A VALUE that begins with a dash comes after `--`: trex config put KEY -- -5
     """
+    _refuse_dry_run("put", dry_run=dry_run)
     given = _given(value, file)
     if given is None:
         end(
@@ -94,6 +98,15 @@ def config_put(
         _show_written(call, key, given, done.slot, is_argument=value not in (None, STANDARD_INPUT))
 
     call.run(work)
+
+
+def _refuse_dry_run(command: str, *, dry_run: bool) -> None:
+    if dry_run:
+        end(
+            USAGE,
+            f"`trex config {command}` has no dry run, so nothing was changed. To write, unset "
+            "TREX_CONFIG_DRY_RUN and omit --dry-run. To preview, use `trex config apply --dry-run`",
+        )
 
 
 def _given(value: str | None, file: Path | None) -> str | bytes | None:
@@ -233,6 +246,7 @@ def config_cas(
     delete: Annotated[
         bool, typer.Option("--delete", help="Remove KEY instead of writing a value.")
     ] = False,
+    dry_run: NoDryRun = False,
 ) -> None:
     """Write VALUE at KEY, or remove KEY, only if KEY has not changed since --slot.
 
@@ -240,6 +254,7 @@ def config_cas(
 
     A VALUE that begins with a dash comes after `--`: trex config cas KEY --slot 7 -- -5
     """
+    _refuse_dry_run("cas", dry_run=dry_run)
     if delete and (value, file, lease) != (None, None, 0):
         end(USAGE, "--delete removes the key, so it takes no VALUE, --file or --lease")
     given = _given(value, file)
@@ -457,7 +472,7 @@ def config_import(
 
     With FILE, the command shows and writes the difference like `trex config apply`, and removes
     nothing. Keys and values that are not UTF-8 text are written too, unless --skip-binary leaves
-    them out.
+    them out. Keys that were on a lease in etcd are skipped, because they would never expire.
     """
     if from_etcd is None:
         if file is None or format_ is None:

@@ -279,9 +279,10 @@ def test_import_writes_what_etcd_exported(fake):
     assert ran.code == REFUSED and "need feature level 3" in ran.err and not fake.log
     assert "These keys have such values: '/app/binary'. Nothing was written" in ran.err
     ran = config("import", path, "--format", "etcd", "--skip-binary")
-    assert ran.code == 0 and "'/app/binary'" in ran.err and "lease" in ran.err
+    assert ran.code == 0 and "'/app/binary'" in ran.err
+    assert "Skipped 1 key on a lease" in ran.err and "/locks/worker-1" not in stored(fake)
     assert stored(fake)["/app/colour"] == "green"
-    assert len(stored(fake)) == 6, "what the file does not name stays"
+    assert len(stored(fake)) == 5, "what the file does not name stays"
     assert config("import", path, "--format", "zookeeper").code == USAGE
 
 
@@ -355,6 +356,15 @@ def test_a_dry_run_deletes_nothing(fake, monkeypatch, what):
     (row,) = json.loads(config("delete", *what, "a", "--json").out)
     assert (row["change"], row["slot"]) == ("removed", None)
     assert (config("delete", *what, "b").code, stored(fake)) == (0, {"a": "1"})
+
+
+@pytest.mark.parametrize("words", [("put", "b", "2"), ("cas", "b", "2")], ids=["put", "cas"])
+def test_a_command_without_a_dry_run_does_not_write_in_one(fake, monkeypatch, words):
+    monkeypatch.setenv("TREX_CONFIG_DRY_RUN", "1")
+    ran = config(*words)
+    assert (ran.code, stored(fake)) == (USAGE, {}) and "unset TREX_CONFIG_DRY_RUN" in ran.err
+    monkeypatch.setenv("TREX_CONFIG_DRY_RUN", "0")
+    assert (config(*words).code, stored(fake)) == (0, {"b": "2"})
 
 
 def test_a_file_that_cannot_be_read(fake):

@@ -262,7 +262,6 @@ def test_what_etcdctl_wrote():
         "/app/colour": "green",
         "/app/empty": "",
         "/app/file": "first line\nsecond line\n",
-        "/locks/worker-1": "held",
         "grüße/ünï": "naïve 🙂",
     }
     assert exported.unnamed == ()
