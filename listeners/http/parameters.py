@@ -16,7 +16,7 @@ from msgspec import Meta
 from starlette.datastructures import Headers
 from starlette.requests import Request
 
-from trex_paxos.runtime.files import check_depth
+from trex_paxos.runtime.files import check_depth, text_of
 from trex_paxos.runtime.http.errors import RefusedError
 
 SLOT_MAX: Final = (1 << 63) - 1
@@ -259,7 +259,7 @@ def json_of(body: bytes, kind: type[_Q]) -> _Q:
     """Decode a JSON body. An empty body counts as ``{}``. Raises :class:`RefusedError` (400) if the
     body is no valid ``kind``."""
     try:
-        text = body.decode("utf-8-sig")
+        text = text_of(body)
         check_depth(text)
         return msgspec.json.decode(text or "{}", type=kind)
     except (ValueError, RecursionError) as error:
@@ -269,7 +269,7 @@ def json_of(body: bytes, kind: type[_Q]) -> _Q:
 def select_of(body: bytes) -> Select:
     """Decode the body of a SQL request. Raises :class:`RefusedError` (400) if it is invalid."""
     try:
-        return msgspec.json.decode(body, type=Select)
+        return msgspec.json.decode(text_of(body), type=Select)
     except (ValueError, RecursionError) as error:
         raise RefusedError(400, "invalid", f"the body: {error}") from error
 
