@@ -42,6 +42,7 @@ import anyio
 
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.monitoring.certificates import Standing
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.wire.messages import Refusal, RefusalReason, Status, StatusRequest
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.certificate_expiry import own_standing
@@ -130,14 +131,15 @@ class Dispatcher:
         """The places that have hung up in a handshake, and have finished none since."""
         self._carrier = 0
         """The follower that has relayed the last connection to a leader. It may have died."""
-        self._knock_at = self._knock_pause_s = 0.0
+        self._knock_at = 0.0
+        self._knock_pause = Doubling(1.0, KNOCK_AGAIN_S_MAX)
         """When to consider a relay again, after the leader has turned out to be only busy."""
         self._pause_s = pacing.pause_s_min
         """The next pause of the search."""
         self._wake = anyio.Event()
         self._cut_off = False
         """True if the last connection has ended, and no voter has been asked since."""
-        self._stretch = 1
+        self._stretch = Doubling(1, STRETCH_MAX)
         """The factor by which the next connection's ``silence_s`` is stretched. The factor doubles
         each time a leader sends a status and nothing else, as when a large command crosses a slow
         network.
@@ -271,8 +273,7 @@ class Dispatcher:
         :class:`NoRelay` if the leader is not cut off, or the follower does not relay."""
         if not await self._is_cut_off(place):
             # The leader is only busy, and a relay would cost it one more handshake.
-            self._knock_pause_s = min(2 * self._knock_pause_s or 1.0, KNOCK_AGAIN_S_MAX)
-            self._knock_at = loop_time() + self._pacing.jittered(self._knock_pause_s)
+            self._knock_at = loop_time() + self._pacing.jittered(self._knock_pause.take())
             self._reached_at[place.id] = loop_time()
             raise NoRelay("the leader can be reached")
         try:
@@ -374,7 +375,8 @@ class Dispatcher:
                     if status.role == "leader" or status.leader not in self._why_lost:
                         self._named = status.leader
                     if status.role == "leader":
-                        self._knock_at = self._knock_pause_s = 0.0
+                        self._knock_at = 0.0
+                        self._knock_pause.reset()
                         dialer.cancel()
                         self._spares.end_search()
                         self._pause_s, rest_s, hints = pacing.pause_s_min, REST_S_MIN, 0
@@ -502,7 +504,7 @@ class Dispatcher:
             self._pacing,
             mismatch,
             self._credentials,
-            link.silence_s(self._pacing.silence_s) * self._stretch,
+            link.silence_s(self._pacing.silence_s) * self._stretch.current,
         )
         self.schedule_send = connection.schedule_send
         self._why_lost.clear()
@@ -524,7 +526,10 @@ class Dispatcher:
                     # The leader's process has probably ended. The voters then stand for election in
                     # id order (R11), so `_after` should try the next one, not a random one.
                     self._named = 0
-        self._stretch = min(2 * self._stretch, STRETCH_MAX) if connection.was_mute else 1
+        if connection.was_mute:
+            self._stretch.double()
+        else:
+            self._stretch.reset()
         self._pause_s = connection.backoff_s  # do not flood a busy leader again
         self._connection, self.schedule_send = None, self._wake_up
         # A move to another link with the same leader is no outage, so the program sees none.
