@@ -56,7 +56,7 @@ MUTANTS = (
         REMAINS,
         "if each.cluster_id and each.cluster_id not in lineage.own()",
         "if False",
-        POLICY,
+        f"{POLICY}[staging's backup-over_ssh]",
     ),
     one(
         "repair-foreign-machine",
