@@ -1,79 +1,77 @@
-// A client of a listener's HTTP service, in plain JavaScript (Node 18 or later).
+// A client of the listeners' HTTP API, in plain JavaScript (Node 18 or later). trex.d.mts has its
+// types, and describes each method.
 
 import { randomUUID } from "node:crypto";
-import { readFileSync } from "node:fs";
-import http from "node:http";
-import https from "node:https";
-import { setTimeout as sleep } from "node:timers/promises";
+import { json } from "node:stream/consumers";
 import { isDeepStrictEqual } from "node:util";
+import { hold } from "./lock.mjs";
+import { register } from "./register.mjs";
 import { Ring } from "./ring.mjs";
+import { Transport, bodyOf, failure, isTemporary } from "./transport.mjs";
 
-const SILENCE_MS = 60_000; // a stream has a comment every 15 s, and other requests wait for 30 s
-const PAUSE_MS = 250;
+// A listener that is silent for this long counts as failed.
+const ASK_MS = 60_000; // a request waits for 30 s by default
+const STREAM_MS = 20_000; // a stream has a comment every 15 s, and `follow` waits as long
+const PICK_MS = 3000;
 
 export class Listener {
-  /** `address` is unix:PATH or a URL. For https, `credentials` is a folder of `trex cert issue`. */
-  constructor(address, credentials) {
-    const isUnix = address.startsWith("unix:");
-    this.url = new URL(isUnix ? "http://localhost" : address);
-    this.options = {
-      timeout: SILENCE_MS,
-      ...(isUnix && { socketPath: address.slice(5) }),
-    };
-    this.credentials = credentials;
-    tlsOptions(credentials); // a wrong folder fails now, and is not tried without end
+  #transport;
+
+  constructor(addresses, credentials) {
+    this.#transport = new Transport([addresses].flat(), credentials);
   }
 
-  /** The response to one request, once its head has come. */
-  open(method, path, headers = {}, body = undefined) {
-    return new Promise((resolve, reject) => {
-      const protocol = this.url.protocol === "https:" ? https : http;
-      const options = { ...this.options, ...tlsOptions(this.credentials), method, path, headers };
-      const request = protocol.request(this.url, options);
-      request.on("response", resolve).on("error", reject);
-      request.on("timeout", () => request.destroy(new Error(`no word for ${SILENCE_MS} ms`)));
-      request.end(body);
-    });
+  lock(name, work, options = {}) {
+    return hold(this.#transport, "lock", name, work, options);
   }
 
-  /**
-   * The answer to a request, which is repeated until the cluster has answered. Its Idempotency-Key
-   * makes that safe for writes. A refusal is thrown, with its `error` as `code`.
-   */
+  elect(name, value, work, options = {}) {
+    return hold(this.#transport, "election", name, work, { ...options, value });
+  }
+
+  register(id, fields, check = () => true, options = {}) {
+    return register(this.#transport, id, fields, check, options);
+  }
+
+  async pick(key, { ring = "default", signal } = {}) {
+    const path = `/v1/ring/pick?${new URLSearchParams({ ring, key, wait: "2s" })}`;
+    const pick = bodyOf(await this.#transport.repeat("GET", path, { silenceMs: PICK_MS, signal }));
+    return pick.id === null ? null : pick;
+  }
+
+  watch(prefix, { kind = "config", since = 0, signal } = {}) {
+    return this.events(new URLSearchParams({ kind, prefix }), since, signal);
+  }
+
   async ask(method, path, body = undefined, conditions = {}) {
+    const transport = this.#transport;
     const headers = { "idempotency-key": randomUUID(), ...conditions };
-    for (; ; await sleep(PAUSE_MS)) {
-      let status, answer;
-      try {
-        const response = await this.open(method, path, headers, JSON.stringify(body));
-        let text = "";
-        for await (const part of response.setEncoding("utf8")) text += part;
-        [status, answer] = [response.statusCode, JSON.parse(text)];
-      } catch (error) {
-        console.error(`${error.message}; asking again`);
-        continue;
-      }
-      if (status === 200) return answer;
-      const needsRenewal = status === 403 && /certificate.* has expired/.test(answer.message);
+    const options = { headers, body, silenceMs: ASK_MS };
+    if (method === "GET") return bodyOf(await transport.repeat(method, path, options));
+    for (;;) {
+      const listener = transport.current;
+      const reply = await transport.attempt(listener, method, path, options).catch((error) => ({
+        status: error.syscall === "connect" ? 503 : 500,
+        body: error,
+      }));
       // A listener that was killed may never learn the outcome: let the caller decide.
-      if ((status < 500 && status !== 429 && !needsRenewal) || status === 504) {
-        throw Object.assign(new Error(answer.message), { code: answer.error });
+      if (!isTemporary(reply) || reply.body.error === "outcome_unknown") return bodyOf(reply);
+      await transport.failed(listener);
+      // Only the listener that got the write knows its Idempotency-Key.
+      if (reply.status >= 500 && reply.status !== 503 && transport.hasOthers) {
+        throw failure("outcome_unknown", `${reply.body.message}. The write may have been applied`);
       }
-      console.error(`${answer.message}; asking again`);
+      console.error(`${reply.body.message}; asking again`);
     }
   }
 
-  /**
-   * The ring `name` as it is now, and again whenever it has changed, without end. While the
-   * listener is away, route by the last ring.
-   */
   async *follow(name = "default") {
     let slot = 0;
     let known, ring;
     for (;;) {
-      // The answer comes as soon as the ring has changed after `slot`, and else after 30 s.
-      const path = `/v1/ring/members?ring=${encodeURIComponent(name)}&after=${slot}`;
-      const answer = await this.ask("GET", path);
+      // The response comes as soon as the ring has changed after `slot`, or else after the wait.
+      const path = `/v1/ring/members?ring=${encodeURIComponent(name)}&after=${slot}&wait=15s`;
+      const answer = bodyOf(await this.#transport.repeat("GET", path, { silenceMs: STREAM_MS }));
       const { as_of, ...content } = answer;
       slot = as_of;
       if (isDeepStrictEqual(content, known)) continue;
@@ -83,31 +81,30 @@ export class Listener {
     }
   }
 
-  /** All events after slot `since`, without end. It reconnects and resumes after a failure. */
-  async *events(query, since = 0) {
-    for (let last = String(since); ; await sleep(PAUSE_MS)) {
+  async *events(query, since = 0, signal = undefined) {
+    const transport = this.#transport;
+    for (let last = String(since); !signal?.aborted; ) {
+      const listener = transport.current;
+      const options = { headers: { "last-event-id": last }, silenceMs: STREAM_MS, signal };
+      let rejection;
       try {
-        const response = await this.open("GET", `/v1/changes?${query}`, { "last-event-id": last });
-        if (response.statusCode !== 200) throw new Error(`status ${response.resume().statusCode}`);
+        const response = await transport.open(listener, "GET", `/v1/changes?${query}`, options);
+        if (response.statusCode !== 200) {
+          rejection = { status: response.statusCode, body: await json(response) };
+          bodyOf(rejection);
+        }
         for await (const block of blocks(response)) {
           if (block.data) yield { name: block.event, ...JSON.parse(block.data) };
           last = block.id ?? last;
         }
       } catch (error) {
+        if (signal?.aborted) return;
+        if (rejection && !isTemporary(rejection)) throw error;
         console.error(`${error.message}; connecting again`);
       }
+      await transport.failed(listener, signal);
     }
   }
-}
-
-/** The files as they are now. Node opens a new connection when they have been renewed. */
-function tlsOptions(credentials) {
-  if (!credentials) return {};
-  const file = (name) => readFileSync(`${credentials}/${name}`);
-  const ca = [file("ca.pem")];
-  // Node itself ignores this variable for a request that has `ca`.
-  if (process.env.NODE_EXTRA_CA_CERTS) ca.push(readFileSync(process.env.NODE_EXTRA_CA_CERTS));
-  return { ca, cert: file("node.pem"), key: file("node.key") };
 }
 
 /** The fields of each event, once all of it has arrived. */
