@@ -15,6 +15,7 @@ import pytest
 
 from tests.e2e.docs.manual import BIN, DEADLINE_S
 from tests.readme import README, blocks, run_block
+from tests.writes.languages import EXAMPLES, NODE
 from trex_paxos import connect_blocking
 from trex_paxos.dashboard.local import LocalCluster
 
@@ -42,7 +43,7 @@ def test_its_commands_print_what_stands_below_them(cluster, tmp_path):
         r"^```sh\n([^`]*)```\n(?:\n```(?:json|text)\n([^`]*)```)?", text, re.MULTILINE
     )
     (start, _), *rest = shown
-    assert len(rest) == len(blocks("sh", MANUAL)) - 1 == 6
+    assert len(rest) == len(blocks("sh", MANUAL)) - 1 == 7
     environment = {**cluster.environment, "PATH": f"{BIN}:{os.environ['PATH']}"}
     program, *arguments = start.split()
     assert program == "trex-listener"
@@ -63,6 +64,11 @@ def test_its_commands_print_what_stands_below_them(cluster, tmp_path):
             lines = [next(curl.stdout).decode() for _ in output.splitlines()]
             curl.kill()
         assert bare("".join(lines)) == bare(output)
+    if NODE:
+        (program,) = blocks("js", MANUAL)
+        program = program.replace("./trex.mjs", (EXAMPLES / "trex.mjs").as_uri())
+        (tmp_path / "lock.mjs").write_text(program)
+        assert bare(run_block("node lock.mjs", tmp_path, **environment)) == "fencing token 0"
 
 
 def test_its_program_serves_the_same_in_a_service_of_ones_own(cluster, tmp_path):
