@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from types import SimpleNamespace
 from typing import Any
 
 from tests.etcd.here import DirectStream, Here
@@ -32,6 +33,7 @@ class Script:
         self.kept = ChangeLog(0, 1 << 20, 1 << 30)
         self.ready = asyncio.Event()
         self.ready.set()
+        self.differences = SimpleNamespace(why="")
         self._replica = self.network = self
 
     def changes(self) -> Subscription:

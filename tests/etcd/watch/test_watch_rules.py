@@ -13,6 +13,7 @@ from tests.work import Work
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.core.metadata.kv.commands import KvCompact, KvDelete, KvGrant, KvPut, KvTxn
+from trex_paxos.etcd.rpc import Code, RpcError
 from trex_paxos.etcd.store import history
 from trex_paxos.etcd.watch import hub, streams
 from trex_paxos.etcd.watch.index import RangeIndex
@@ -40,6 +41,27 @@ def progress(responses):
 
 
 # --- requests -----------------------------------------------------------------------------------
+
+
+async def test_a_diverged_endpoint_ends_its_watches_and_refuses_reads(at):
+    stream = await at.stream()
+    await at.watch(stream, b"a")
+    at.script.differences.why = "differs from the voters"
+    at.history.moved(plans_changed=False)
+    await at.settle()
+    assert stream.task.done() and at.hub.watchers == 0
+    assert at.keyspace.serializable_now() is None
+    for refused in (stream.answer, at.keyspace.serializable):
+        with pytest.raises(RpcError) as raised:
+            await refused()
+        assert raised.value.code == Code.UNAVAILABLE
+
+    at.script.differences.why = ""
+    at.history.moved(plans_changed=False)
+    stream = await at.stream()
+    await at.watch(stream, b"a")
+    revision = at.put(b"a")
+    assert revisions(await at.answers(stream)) == [revision]
 
 
 async def test_ids_count_from_0_on_each_stream_and_skip_given_ones(at):

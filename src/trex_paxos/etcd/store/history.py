@@ -67,6 +67,8 @@ class KeyHistory:
         self.refilled: Final = asyncio.Event()
         """Set unless revisions before :attr:`first` may still come."""
         self.refilled.set()
+        self.diverged: Final = asyncio.Event()
+        """Set while the listener is known to differ from the voters."""
         self._is_full = False
         self._replica = replica_of(listener)
         self._changes = listener.changes()
@@ -239,6 +241,10 @@ class KeyHistory:
 
     def moved(self, *, plans_changed: bool) -> None:  # noqa: ARG002 - of ``ReplicaCallbacks``
         """Add the slots that the listener has just applied to the history."""
+        if self._replica.differences.why:
+            self.diverged.set()
+        else:
+            self.diverged.clear()
         self.refresh()
 
     def ended(self, failure: Exception | None) -> None:

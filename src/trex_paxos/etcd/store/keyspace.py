@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NoReturn
 
 from trex_paxos.core.access import Grant, why_denied
 from trex_paxos.core.levels import ETCD_LEVEL
@@ -200,6 +200,11 @@ class Keyspace:
             except (DeadlineError, ListenerStoppedError):
                 raise errors.timed_out() from None
         return self.state
+
+    async def fail_on_divergence(self) -> NoReturn:
+        """Wait until the listener has diverged from the voters, and raise :class:`RpcError`."""
+        await self.history.diverged.wait()
+        raise etcd_error(Code.UNAVAILABLE, "this endpoint has diverged from the voters")
 
     def _check_not_diverged(self) -> None:
         if why := self._replica.differences.why:

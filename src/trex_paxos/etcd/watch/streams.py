@@ -65,8 +65,10 @@ class _WatchStream(Receiver):
         self._retry: asyncio.Task[None] | None = None
 
     async def serve(self) -> None:
-        """Serve the stream until cancelled, also after the client has closed its half."""
-        tasks = [asyncio.create_task(each()) for each in (self._read, self.catch_up, self._resume)]
+        """Serve the stream until cancelled, also after the client has closed its half. Raises
+        ``RpcError`` if the listener diverges, so that the client tries another endpoint."""
+        jobs = self._read, self.catch_up, self._resume, self._keyspace.fail_on_divergence
+        tasks = [asyncio.create_task(job()) for job in jobs]
         try:
             await asyncio.gather(*tasks)
         finally:
