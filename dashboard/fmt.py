@@ -47,7 +47,7 @@ def micros(us: int) -> str:
 
 
 def version_order(version: str) -> str:
-    """A key that sorts "0.9.0" before "0.10.0". It takes any text that a process may report."""
+    """A key that sorts "1.9.0" before "1.10.0". It takes any text that a process may report."""
     return re.sub("[0-9]+", lambda number: number[0].zfill(10), version)
 
 

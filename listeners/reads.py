@@ -90,7 +90,7 @@ class ListenerStatus(msgspec.Struct, frozen=True):
     machine: str = ""
     """The state machine that the cluster runs: "metadata" for the built-in one (keys, members,
     leases and locks), "service:NAME" if it also runs a service, or "machine" for your own
-    ``Machine``. It is "" until a voter has reported the machine, which older voters never do."""
+    ``Machine``. It is "" until a voter has reported the machine."""
     differs_since: int | None = None
     """The slot at which the listener was first seen to differ from a majority of the voters; None
     if there is no difference. A listener that differs keeps running, but refuses reads."""

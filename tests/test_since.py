@@ -119,7 +119,7 @@ def test_a_new_row_in_the_real_table_is_noticed_even_if_the_table_has_moved(repo
     repository.write(old_path, text=page)
     repository.commit()
     repository.git("rm", old_path)
-    new_page = page.replace("\n| seeds", "\n| a new file | 1 | | |\n| seeds", 1)
+    new_page = page.replace("\n| seeds", "\n| a new file | 1 | |\n| seeds", 1)
     repository.write(TABLE_OF_FORMATS, text=new_page)
     repository.commit()
     chosen = choice(repository, "HEAD~")

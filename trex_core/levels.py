@@ -5,8 +5,8 @@ All replicas apply the same log, and must get the same results. Each change that
 would misread or apply differently was therefore introduced at a new level. A cluster moves up to a
 level only when all nodes support it. A released level never changes.
 
-Level 9 is the last, so that a 0.5.0 listener can follow every later cluster. New behaviour is
-implemented as a *controller*, which achieves its effect by writing existing commands.
+Level 9 is the last, so that no later release has to wait for the upgrade of all listeners. New
+behaviour is implemented as a *controller*, which achieves its effect by writing existing commands.
 CONTRIBUTING.md explains how to add one.
 
 Level 1 has keys, members, the ring and leases. Each later feature has a constant here, and code
@@ -17,8 +17,7 @@ compares the cluster's level with that constant. The level of a user's service
 from typing import Final
 
 LEVEL: Final = 9
-"""The highest feature level this program knows. Version 0.1.0 knows 1, 0.2.0 knows 6, 0.3.0
-knows 7, 0.4.0 knows 8, and all from 0.5.0 on know 9."""
+"""The highest feature level this program knows."""
 
 TXN_LEVEL: Final = 2
 """Transactions, locks, elections, and keys on a lease."""
@@ -90,8 +89,8 @@ the snapshot.
 """
 
 QUIET_LEVEL: Final = 9
-"""At rest, most listeners get about one tip (heartbeat of the stream) a second. An older listener
-would take that silence for a missing leader.
+"""At rest, most listeners get about one tip (heartbeat of the stream) a second. A listener that
+lacks this level would take that silence for a missing leader.
 """
 GROUP_GUARD_LEVEL: Final = 9
 """The voters refuse to delete a group of partitions by accident."""

@@ -36,7 +36,7 @@ must not raise.
 """
 
 METADATA: Final = "metadata"
-"""The name of the built-in machine. Nodes compare names; an older node gives an empty name."""
+"""The name of the built-in machine. Nodes compare names."""
 OWN_MACHINE: Final = "machine"
 """The name of any :class:`Machine` that a user has written, regardless of the class."""
 SERVICE_PREFIX: Final = "service:"

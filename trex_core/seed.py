@@ -194,8 +194,8 @@ def name_to_record(machine: str, snapshot: Snapshot) -> str:
     """The name to record in a backup (``SeedTail.machine``) for the state machine named
     ``machine``: normally that name itself.
 
-    A backup of a user's ``Machine`` records "", and so has the bytes that older versions write,
-    unless the snapshot would be mistaken for another machine's.
+    A backup of a user's ``Machine`` records "", unless the snapshot would be mistaken for another
+    machine's.
     """
     return "" if machine == machine_in(snapshot) == OWN_MACHINE else machine
 

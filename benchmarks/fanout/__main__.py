@@ -60,7 +60,7 @@ RELEASES = {
     "last": ("last", ["last"]),
     "0.10.0": ("0.10.0", ["0.10.0"]),
     "last-voters": ("last", ["this"]),
-    "old-listeners": ("this", ["this", "last", "0.5.0"]),
+    "old-listeners": ("this", ["this", "last"]),
 }
 """The code of the voters, and that of the processes of listeners in turn. The tools have the code
 of the first listeners."""

@@ -24,7 +24,7 @@ from typing import Any
 from urllib.request import ProxyHandler, build_opener
 
 from benchmarks.crowd.cluster import Cluster
-from benchmarks.fanout.issuer import CLUSTERS_OWN, Issuer
+from benchmarks.fanout.issuer import Issuer
 from benchmarks.fanout.orders import Group, Row, order
 from benchmarks.fleet.machines import WAIT_S, Host, wait_until
 from benchmarks.links.network import drop
@@ -55,7 +55,6 @@ class Fleet:
         self.cluster = Cluster(asked.voters, asked.voters_code, stream="auto")
         self._numbers = itertools.count(asked.voters + 1)
         self.lean = [self._lean(voter) for voter in self.cluster.hosts if asked.lean]
-        self._without_issuer: set[Group] = set()
         self.real = self._real()
         self._operator = self._host(is_closed=asked.network != "relays", hears_itself=True)
         if asked.network != "multicast":
@@ -92,15 +91,12 @@ class Fleet:
             groups.append(
                 Group(self._host(is_closed=is_closed), asked.codes[release], program, part)
             )
-            if release == "0.5.0":  # it knows no other authorities
-                self._without_issuer.add(groups[-1])
         return groups
 
     def start(self, groups: list[Group]) -> None:
         """Start the followers of these processes, without waiting for them."""
         for group in groups:
-            is_old = group in self._without_issuer
-            group.start((lambda _: CLUSTERS_OWN) if is_old else self.issuer.issue)
+            group.start(self.issuer.issue)
 
     def rows(self) -> list[Row]:
         """The state of each real listener."""

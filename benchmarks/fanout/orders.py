@@ -30,14 +30,14 @@ def offer_a_quick_curve() -> None:
     """Some machines' ``openssl.cnf`` prefers P-384, which triples the cost of a handshake."""
     from trex_paxos.runtime import credentials
 
-    if new_context := getattr(credentials, "new_context", None):  # not in 0.5.0
+    new_context = credentials.new_context
 
-        def with_quick_curve(protocol: int) -> ssl.SSLContext:
-            context: ssl.SSLContext = new_context(protocol)
-            context.set_ecdh_curve("prime256v1")
-            return context
+    def with_quick_curve(protocol: int) -> ssl.SSLContext:
+        context: ssl.SSLContext = new_context(protocol)
+        context.set_ecdh_curve("prime256v1")
+        return context
 
-        credentials.new_context = with_quick_curve
+    credentials.new_context = with_quick_curve
 
 
 class Row(msgspec.Struct):

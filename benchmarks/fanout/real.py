@@ -102,7 +102,7 @@ def share_the_processor() -> None:
     """Save the time that real machines, with a processor each, would not take from each other."""
     crypto.crypto_sign_open = lru_cache(256)(crypto.crypto_sign_open)
     gc.set_threshold(20_000, 10, 1 << 30)  # a full collection would stop all listeners at once
-    if receiver := sys.modules.get("trex_paxos.listeners.source.receiver"):  # not in 0.5.0
+    if receiver := sys.modules.get("trex_paxos.listeners.source.receiver"):
         receiver.REFRESH_S = REFRESH_S
     os.nice(NICE)
     with suppress(OSError):  # the priority of this session, where Linux schedules by sessions

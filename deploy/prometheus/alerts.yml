@@ -525,7 +525,7 @@ groups:
         annotations:
           summary: The etcd endpoint of {{ $labels.instance }} refuses calls at its limit of {{ $labels.reason }}
           description: The errors that its clients get name the limit. See docs/add-ons/etcd.md.
-  # Each process says whether its certificate is due. For older versions, the 30 days alone count.
+  # Each process says whether its certificate is due. Without that metric, the 30 days alone count.
   - name: trex-certificates
     rules:
       - alert: TrexEtcdCertificateEndsSoon

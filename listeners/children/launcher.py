@@ -43,15 +43,12 @@ class HttpSetup(msgspec.Struct, frozen=True):
     writer: Path | None = None
     ceiling: Path | None = None
     reports_expiry: bool = False
-    """True if, in a report, the expiry of the port's certificate follows the state. A listener of
-    0.2.0, which may start a newer child, reads only one number."""
+    """True if, in a report, the expiry of the port's certificate follows the state."""
     reports_callers: bool = False
-    """True if the expiry and the name of a caller's certificate follow too. A listener of 0.4.0
-    reads only two numbers.
+    """True if the expiry and the name of a caller's certificate follow too.
     """
     reports_due: bool = False
-    """True if a tab follows too, and 1 or 0: whether the port's certificate is due for renewal. A
-    listener of 0.5.0 would take that for a part of the name."""
+    """True if a tab follows too, and 1 or 0: whether the port's certificate is due for renewal."""
 
 
 @contextmanager

@@ -64,7 +64,7 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
 
 
 class MarkedHead(Head, frozen=True):
-    """The head after a divergence (P12). 0.10.0 and older ignore the ``marks``."""
+    """The head after a divergence (P12)."""
 
     marks: Marks = NO_MARKS
 

@@ -3,8 +3,8 @@ machine's ``apply`` has changed (guarantee P10 in ``__init__``).
 
 A slot's checksum is the same one that voters compare with each other (``OwnHashes``). It is stored
 in the record that commits the slot, so it needs no extra write. The checksums are in a field at the
-end of the record, which TRex 0.9.0 and older ignore. ``trex-voter`` uses the same record classes
-for its journal, whose format must not change, so this module adds the field in subclasses.
+end of the record. ``trex-voter`` uses the same record classes for its journal, whose format must
+not change, so this module adds the field in subclasses.
 """
 
 import struct

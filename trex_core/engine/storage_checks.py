@@ -4,8 +4,7 @@ engines check each other's storages (guarantees P8 and P9 in ``__init__``).
 Each engine announces the position of its last stored write, and the others remember the highest
 position that they have seen. After it starts, an engine asks each of them for that position. If one
 is beyond the records that it loaded, its storage has been rolled back, and only this voter halts.
-Engines of version 0.7.0 neither announce nor remember positions, so a missing position proves
-nothing.
+The records of 0.7.0 have no positions, so a missing position proves nothing.
 """
 
 from __future__ import annotations

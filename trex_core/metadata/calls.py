@@ -73,14 +73,14 @@ class ServiceParse(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 class ServiceParseJson(msgspec.Struct, frozen=True, array_like=True, tag=20):
     """A query that turns a JSON object of arguments into a call, without running the call. Returns
-    a :class:`ParsedCall`. An older voter declines this query."""
+    a :class:`ParsedCall`."""
 
     method: str
     body: bytes
 
 
 class ServiceSchema(msgspec.Struct, frozen=True, array_like=True, tag=21):
-    """A query that returns a :class:`SchemaReport`. An older voter declines this query."""
+    """A query that returns a :class:`SchemaReport`."""
 
 
 class ShardsAsk(msgspec.Struct, frozen=True, array_like=True, tag=5):

@@ -75,8 +75,7 @@ PLAN_BYTES_MAX: Final = 512 << 10
 ChangeKind: TypeAlias = Literal["join", "leave", "move", "replace", "settings"]
 Step: TypeAlias = Literal["prepared", "started"]
 _SEVERAL: Final = "leave_several"
-"""The stored ``change`` of a plan with ``others``. An older client would otherwise finish only a
-part of the plan."""
+"""The stored ``change`` of a plan with ``others``."""
 _Position: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 
 

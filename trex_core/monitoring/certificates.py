@@ -101,7 +101,7 @@ def standing_of(certificate: Dated, now_s: float) -> Standing:
 
 def is_reported_due(until_s: int, reported: bool | None, now_s: float) -> bool:
     """True if a certificate that expires at ``until_s`` (0: unknown) is due, as its holder has
-    ``reported``. Older versions report None, and nothing of the certificate's life."""
+    ``reported``. With None, only the time until the expiry counts."""
     if reported is None:
         return 0 < until_s < now_s + CERTIFICATE_WARN_S
     return reported or 0 < until_s <= now_s

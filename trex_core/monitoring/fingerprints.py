@@ -155,8 +155,8 @@ class OwnHashes:
         self.machine: Final = crc32(machine.encode())
         self._class_shape: Final = crc32(repr(shape).encode())
         self.shape = self._class_shape
-        """A hash of the shape and of ``basis``, so that older versions, which know no basis, do not
-        compare states that have one.
+        """A hash of the shape and of ``basis``, so that only states with the same basis are
+        compared.
         """
         self.basis = EXACT
         """The basis that all hashes in ``states`` share."""

@@ -23,7 +23,7 @@ from trex_paxos.core.wire.messages import MemberTrouble, ServiceFigures, Status
 VITALS: Final = b"="
 """The prefix of a report among the lines sent to a child process.
 
-Older versions ignore such lines.
+A reader that does not know such a line ignores it.
 """
 JOURNAL_CORRUPT: Final = "journal.corrupt"
 """The key in ``Status.counters`` that is 1 while a voter's journal retains a segment that its

@@ -39,7 +39,7 @@ FAILED_START: Final = 0
 """The ``instance`` in each report of an agent that cannot start, so that all its tries count as one
 listener. No running listener has it."""
 CANNOT_START: Final = Problem(Fault.RELOAD_REFUSED.value, 1, ("cannot start",))
-"""The problem in such a report. Voters and tools of 0.8.0 pass its words on as a table's name."""
+"""The problem in such a report."""
 
 
 def is_failed_start(report: ListenerReport) -> bool:
@@ -58,8 +58,8 @@ def worst_problem(report: ListenerReport) -> Fault | None:
 
 
 def with_problems_of(earlier: ListenerReport, report: ListenerReport) -> ListenerReport:
-    """``report``, with the problems of the same listener's ``earlier`` one if it has lost its own.
-    A voter of 0.7.0 passes a report on without them."""
+    """``report``, with the problems of the same listener's ``earlier`` one if it has lost its
+    own."""
     if report.problems is None and earlier.problems is not None:
         return replace(report, problems=earlier.problems)
     return report

@@ -167,8 +167,7 @@ def helper_in(listeners: ListenerDigest, own: int, turn: int) -> ListenerReport 
 
 
 def outgoing(report: ListenerReport) -> ListenerReport:
-    """Convert ``report`` for sending. Older versions drop a report with an IPv6 address in
-    ``helps``."""
+    """Convert ``report`` for sending. On the wire, ``helps`` never holds an IPv6 address."""
     if not report.helps.startswith("["):
         return report
     return replace(report, helps="", helps_ipv6=report.helps)
@@ -342,8 +341,7 @@ class _Lowest:
             return -1
         if 0 not in by_lease and self.newest_lease < holder.lease:
             return -1  # all reports may be from the holder's predecessors
-        # The holder has no listener of its own, runs an older version, or was paused before it
-        # could report its lease.
+        # The holder has no listener of its own, or was paused before it could report its lease.
         return self.of_all
 
 

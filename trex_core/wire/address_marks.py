@@ -14,8 +14,7 @@ mark of its own cluster file. But cluster files may differ, because a voter has 
 NAT. So it also accepts any mark that a voter has reported over TLS, at the address that the
 receiver's own file lists for that voter.
 
-Older versions send no mark. A voter's tips without a mark are accepted until the voter has signed a
-tip with a mark.
+A voter's tips without a mark are accepted until the voter has signed a tip with a mark.
 """
 
 from __future__ import annotations
@@ -27,8 +26,7 @@ from trex_paxos.core.wire.messages import Ballot
 
 def marked(mark: int) -> Ballot:
     """Encode ``mark``, a hash of the voters' addresses, as a ballot, to be signed with a committed
-    slot. Older versions sign the leader's ballot in that place, so they can still verify the
-    signature. No leader has such a ballot, because no voter has id 0.
+    slot. No leader has such a ballot, because no voter has id 0.
     """
     return Ballot(0, mark, 0)
 

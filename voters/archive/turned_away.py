@@ -39,7 +39,7 @@ class TurnedAway:
         """Record a refusal. ``report_s`` is the longest time between two reports of a listener.
         ``is_final`` is True if the listener has already tried the relays."""
         first_s, _, is_for_good = self._refused.pop(instance, _Refused(now_s, now_s, False))
-        # With a feed in between, it would have reported. Older listeners show no other sign.
+        # With a feed in between, it would have reported.
         is_for_good |= is_final or now_s - first_s >= max(SEARCH_S, report_s)
         self._refused[instance] = _Refused(first_s, now_s, is_for_good)
         if len(self._refused) > LISTENERS_MAX:

@@ -66,7 +66,7 @@ class OverdueLease:
 
     async def _may_be_kept(self, lease: int) -> bool:
         status = await leader_status(self._driver)
-        # A leader of an older version reports no clients, and is not asked further.
+        # A leader that reports no clients is not asked further.
         if status.is_crowded or not status.clients:
             return status.is_crowded
         # A new leader also keeps leases for a crowd that is too small for its status. Such a

@@ -79,7 +79,7 @@ class Fleet:
         """The lease keeper's renewals since it last had no lease for LINGER_S."""
 
     def hear(self, status: Status) -> None:
-        """Take the status of any voter. A voter of an older version reports no clients."""
+        """Take the status of any voter."""
         now, leads = loop_time(), status.role == "leader"
         # A new leader may not have met all its clients, and a follower sees only their spares.
         least = self._clients // 2 if leads else self._clients

@@ -168,9 +168,9 @@ class VoterCatchup:
             self._wanted = (self._wanted[0], missing)
 
     async def _check_machine(self, name: str, judge: Callable[[_T], str], data: _T) -> None:
-        """Raise ``ConfigError`` unless this voter may copy data of the state machine ``name``. An
-        older archive gives no ``name``: then ``judge`` infers the name from ``data``, unless this
-        voter already knows that it runs the cluster's machine.
+        """Raise ``ConfigError`` unless this voter may copy data of the state machine ``name``. If
+        the archive gives no ``name``, ``judge`` infers the name from ``data``, unless this voter
+        already knows that it runs the cluster's machine.
         """
         if not name and not self._seats.machine.is_settled:
             name = await call_in_pool(judge, data)

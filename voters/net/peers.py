@@ -237,7 +237,8 @@ class Transport:
         self.take_relay(whole.sender, outer)
 
     def relay_address(self, voter: int) -> tuple[str, int] | None:
-        """Where to carry a client of ``voter``; None if that voter is too old, or has no link."""
+        """Where to carry a client of ``voter``; None if that voter takes no relays, or has no
+        link."""
         link = self._links.get(voter)
         return link.connected_address if link and self._takes_relays.get(voter) else None
 

@@ -72,7 +72,7 @@ class ListenerWaits:
         asked = (request.slot, request.names, request.holders)
         group = self._groups.get(asked)
         if group is None:
-            holders = chain(request.holders, repeat(LeaseHolder()))  # older clients send none
+            holders = chain(request.holders, repeat(LeaseHolder()))  # the field is optional
             group = _Group(asked, list(zip(request.names, holders, strict=False)))
             self._drop_caught_up(group)
         if not group.behind or request.wait_ms <= 0 or self._count >= WAITS_MAX:

@@ -168,7 +168,7 @@ class Publisher:
         self._ballot = NO_BALLOT
         self.announce = False
         """True if the tip should be multicast now: a value was left out of the stream, or was sent
-        in many parts, which listeners of older versions drop.
+        in many parts.
         """
 
     # --- committed slots --------------------------------------------------------------------

@@ -439,10 +439,10 @@ def keys_rotate(
 
     Step 1: every process can decrypt with the new key. Step 2: every process encrypts with it. Step
     3: the old key is removed. Each step writes the folders in `credentials`. Copy the voters'
-    folders to their machines, and those of processes of 0.5.0 or older. Newer listeners fetch the
-    key from the voters. Take the next step when `trex keys show` lists no process that lacks this
-    one. Directories that were issued elsewhere with --out are not updated. If one of them needs the
-    new keys, issue its certificate again with the same --out after each step.
+    folders to their machines. Listeners fetch the key from the voters. Take the next step when
+    `trex keys show` lists no process that lacks this one. Directories that were issued elsewhere
+    with --out are not updated. If one of them needs the new keys, issue its certificate again with
+    the same --out after each step.
 
     If a voter that responds and is not revoked lacks the previous step, the command changes nothing
     and exits with 1. It also works where no voter can be reached.
@@ -468,8 +468,7 @@ def keys_rotate(
     say(step)
     say(
         f"The folders in {base / FOLDER} were written. Copy only the voters' folders to their "
-        "machines, and those of processes of 0.5.0 or older. If one of those was created with "
-        "--out, issue its certificate again with the same --out. Before the next step, check with "
-        "`trex keys show` that every process has this step, except any whose credentials were "
-        "stolen."
+        "machines. If one of those was created with --out, issue its certificate again with the "
+        "same --out. Before the next step, check with `trex keys show` that every process has "
+        "this step, except any whose credentials were stolen."
     )

@@ -356,7 +356,7 @@ This tab shows each listener's last report.
 | `· 80 ms old` | something is missing: usually one lost datagram, being repaired |
 | `! 3.2 s old` | no majority of the voters has confirmed its ring for three seconds |
 | `✗ 12 s old` | the same for over ten seconds: look at its network and load |
-| `! behind 3.2 s` | a listener of 0.5.0 or older, which reports no age, has lacked slots so long |
+| `! behind 3.2 s` | a listener that reports no age has lacked slots so long |
 | `! stale file`, `! cannot join`, `! not reloaded` | run `trex agent status` on that machine |
 | `~ overdue` | its next report is late, and the cluster has newer slots |
 | `✗ silent 48 s` | no recent report has arrived: it is stopped, or cut off |

@@ -49,8 +49,7 @@ class Handover(msgspec.Struct, frozen=True):
     lost_lines: int = 0
     """The number of log lines that the previous program could not write in time."""
     whole: int | None = None
-    """The descriptor of a file with the whole handover, if that is too large for the variable.
-    0.7.0 ignores it, and so joins its members again as after a crash."""
+    """The descriptor of a file with the whole handover, if that is too large for the variable."""
     on_trial: dict[str, bool] = {}
     """The files changed by a reload with a dry run, whose ``then`` has not passed since. True
     means that ``then`` is new, and must run even if the file stays the same."""

@@ -77,6 +77,6 @@ __all__ = [
 ]
 
 if not TYPE_CHECKING:  # else a type checker would accept any name as part of this package
-    # tcp is last, because it needs more libraries than 0.7.0's engine did.
+    # tcp is last, because it needs more libraries than the rest of the engine.
     _MODULES = ("network", "voter", "blocking", "file", "recovery", "sqlite", "tcp")
     __getattr__ = lazily(__name__, __all__, [f"engine.{name}" for name in _MODULES])

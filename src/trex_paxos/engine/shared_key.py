@@ -78,7 +78,7 @@ def _file_with(data: bytes) -> Iterator[str]:
 
 def _forms(key: object) -> list[bytes]:
     """``key`` as given, and then with or without a byte order mark. A voter shows the certificate
-    of the first, because one of 0.8.0 with the same file trusts no other."""
+    of the first."""
     data = key.strip().encode() if isinstance(key, str) else key
     if not isinstance(data, bytes):
         raise TypeError(f"A key must be str or bytes, not {type(key).__name__}")

@@ -225,7 +225,7 @@ class PortSource:
             with closing(PortExchange(address, streams, answer_s)) as port:
                 await port.begin(f"/v1/rings?read={read}")
                 body = await port.body()
-        age = port.answer_headers.get(b"x-trex-age", b"0")  # a listener of 0.5.0 gives none
+        age = port.answer_headers.get(b"x-trex-age", b"0")
         try:
             is_old = age == b"unconfirmed" or float(age) > OLD_S
             rings = msgspec.json.decode(body, type=_ReadableRings).rings

@@ -290,9 +290,9 @@ class Credentials:
         )
         return (
             "it closed the connection when it saw the certificate. Either no rule trusts the "
-            f"authority {self.holder.certificate.issuer!r} (`trex cert trust`), an intermediate "
-            f"certificate in {self.files.certificate} is missing or has expired, or the server "
-            f"runs TRex 0.5.0 or older{expired}. A voter logs the cause as voter.client.refused"
+            f"authority {self.holder.certificate.issuer!r} (`trex cert trust`), or an "
+            f"intermediate certificate in {self.files.certificate} is missing or has expired"
+            f"{expired}. A voter logs the cause as voter.client.refused"
         )
 
     def why_invalid(self) -> str:

@@ -15,9 +15,8 @@ import sys
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from tests.command import Ran, patient
+from tests.command import Ran
 from tests.e2e.fleet.clusters import status_of
-from tests.e2e.fleet.issuer import DOMAIN, Agent, Issuer
 from tests.e2e.harness import DEADLINE_S, run
 from tests.releases import VERSIONS, check_out, environment_of
 from tests.waiting import until
@@ -39,7 +38,6 @@ WRITERS = ("old-writer", "new-writer")
 STORES = ("old-store", "moving-store")
 """Listeners with a store. The first is never upgraded, and the second has the voters' version."""
 OWNERS = "partitions/jobs/owners/"
-GRACE = ("--grace", "1h", "--linger", "0")
 WRITES_BETWEEN_STEPS = 10
 
 INIT = """
@@ -160,9 +158,6 @@ class Site:
 
     def rows(self, *words):
         return json.loads(self.trex(*words, "--json"))
-
-    def put_as(self, credentials):
-        return self.run_new("config", "put", "colour", "green", "--credentials", credentials)
 
     # --- processes --------------------------------------------------------------------------
 
@@ -336,45 +331,3 @@ class Site:
         self.start_store("moving-store", self.old)
         self.until_no_problem()
         self.check_all()
-
-    def rotate_one_step(self):
-        """All folders are in place at once, so only wait until each process has read its own."""
-        names = ["application", *STORES, *(f"voter-{each}" for each in self.cluster.voter_ids)]
-        children = [self.cluster.children[name] for name in names]
-        seen = {child: child.line_count for child in children}
-        self.trex("keys", "rotate", "--ring", "stream")
-        for child, since in seen.items():
-            child.wait_for_line(r"\.credentials\.read", DEADLINE_S, since)
-
-    def stream_keys(self):
-        return [row["epoch"] for row in self.rows("keys", "show") if row["ring"] == "stream"]
-
-
-def admit_a_machine_of_another_authority(site):
-    """Returns the machine's credentials."""
-    issuer, bundle = Issuer(), site.cluster.directory / "company.pem"
-    bundle.write_bytes(issuer.root_pem)
-    site.trex(
-        "cert", "trust", "fleet", "--ca", bundle, "--match", f"*.{DOMAIN}", "--role", "writer"
-    )
-    credentials = Agent(site.cluster, issuer, "web-1").issue()
-    until(lambda: site.put_as(credentials).code == 0, DEADLINE_S)
-    return credentials
-
-
-def issue_and_revoke(site, name):
-    """Returns the revoked credentials."""
-    site.trex("cert", "issue", name, "--role", "writer")
-    credentials = site.cluster.credentials(name)
-    assert site.put_as(credentials).code == 0
-    site.trex("cert", "revoke", name)
-    until(lambda: "was revoked" in site.put_as(credentials).err, DEADLINE_S)
-    return credentials
-
-
-def assert_refused(site, credentials, why):
-    """A client that the voters do not admit keeps trying, so its deadline begins short."""
-    options = "--config", str(site.cluster.config_path), "--credentials", str(credentials)
-    ran = patient("config", "put", "colour", "red", *options, until=lambda ran: why in ran.err)
-    assert ran.code != 0
-    assert why in ran.err

@@ -3,6 +3,5 @@ of a data store.
 
 The state machine knows nothing about these features. Lease holders, operators and the leader record
 a member's status in ordinary member attributes, which the code calls *marks* (see ``marks``). The
-features therefore need no new commands, and listeners as old as TRex 0.5.0 can still follow the
-log.
+features therefore need no new commands, and no new feature level.
 """

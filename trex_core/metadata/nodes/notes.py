@@ -58,7 +58,7 @@ def slot_shown(entry: ConfigEntry | None) -> int:
 
 def answers_questions(view: NodeRing, member: Member) -> bool:
     """True if ``member`` is a node that answers requests to show that it works (:func:`asked_key`).
-    Any other member may run TRex 0.3.0, and only its listener shows that such a member runs."""
+    For any other member, only its listener shows that it runs."""
     return member.node is not None and (not member.node.listens or view.carries_stamps(member))
 
 

@@ -4,8 +4,7 @@ complaint, but it does not take the node out of service (rule ST14 in ``__init__
 The code calls such a complaint a *word*, because there is only one writer's word for it. A
 complaint is unconfirmed if too few of the key's owners have responded to the writer, or if the
 writer is a gateway (a writer that is not a node), whose own network may be at fault. It is stored
-in a different key from a confirmed report (see ``faults``), and nodes that run TRex 0.4.0 ignore
-that key.
+in a different key from a confirmed report (see ``faults``).
 """
 
 from __future__ import annotations

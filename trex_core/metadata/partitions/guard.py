@@ -3,8 +3,8 @@ the voters make for such groups.
 
 If the key that records a partition's owner is deleted while that worker's function is running, a
 second worker takes the partition (rule W1 in ``partitions.core``). Commands that clear "all keys"
-come from older versions and from etcd's clients, which know nothing about groups, so only the state
-machine can reject them.
+come from etcd's clients, for example, which know nothing about groups, so only the state machine
+can reject them.
 """
 
 from __future__ import annotations

@@ -61,7 +61,7 @@ class DivergenceWatch:
 
     def hear(self, state: State, event: Receive, report: ChainReport) -> None:
         """Compare the hashes of results and state in another voter's ``report`` with this voter's.
-        ``event`` identifies the sender. Reports of older versions have no hashes, and are ignored.
+        ``event`` identifies the sender. A report without hashes is ignored.
         """
         if report.fingerprints is not None:
             self._use_voters(state)

@@ -73,7 +73,7 @@ class WorkerInfo(msgspec.Struct, frozen=True):
     "drained"; "away" during the grace time; or "gone" until another worker has noticed the absence.
     ``owns`` and ``assigned`` count partitions. After failures, the worker takes no partitions
     beyond ``limit``. The worker's probation, or its rest after failures, ends at ``until_ms``, in
-    milliseconds since 1970 (None: neither goes on, or the worker is too old to say)."""
+    milliseconds since 1970 (None: neither goes on)."""
 
     name: str
     state: WorkerState

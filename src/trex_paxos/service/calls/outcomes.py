@@ -66,7 +66,7 @@ _LOGGED_MODULES: Final = {
     "trex_paxos.node.core.labels": "trex_paxos.core.node.labels",
     "trex_paxos.node.core.stamps": "trex_paxos.core.node.stamps",
 }
-"""The names that results give to modules with TRex's own errors: those of older voters."""
+"""The names that results give to modules with TRex's own errors. Logged results keep them."""
 
 
 def is_listed(error: BaseException, service: Service) -> bool:

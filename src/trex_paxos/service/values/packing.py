@@ -32,7 +32,8 @@ CONTENT: Final = "\x7f="
 IS_STATE: Final = ContextVar("is_state", default=False)
 """True while a state is being unpacked.
 
-A state may hold more than an argument, because each voter must read an argument as 0.2.0 did.
+A state may hold more than an argument, because a logged argument must always be read in the same
+way.
 """
 
 RUNS_SETTERS: Final = ContextVar("runs_setters", default=False)

@@ -60,8 +60,8 @@ def is_constructed(cls: type) -> bool:
 def reduced(value: Any, *, keeps_all: bool) -> tuple[Any, ...]:  # noqa: ANN401
     """As ``__reduce_ex__``, but the same in each Python, and with the attributes of a subclass.
 
-    The attributes of a ``Random`` are included only with ``keeps_all``, because 0.3.0 cannot read
-    them.
+    The attributes of a ``Random`` are included only with ``keeps_all``, because the stored format
+    of feature level 7 lacks them.
     """
     cls: Any = type(value)
     if cls in _LOCKS:
