@@ -1,11 +1,12 @@
 """A snapshot counts only after a real restore, and the verdict of the verifier."""
 
 import datetime as dt
+import json
 import logging
 import pickle
 import sqlite3
 import threading
-from collections import defaultdict, deque
+from collections import OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import count
@@ -353,12 +354,37 @@ def test_what_a_class_s_own_snapshot_loses_fails_each_snapshot_unless_it_is_not_
     live("add")
     for _ in range(2):
         with pytest.raises(
-            StateUnwritable, match=r"Own.forgotten would .*--accept-edited-commands"
+            StateUnwritable, match=r"Own.forgotten is 1, but 0 .*--accept-edited-commands"
         ):
             live.snapshot()
     live = Local(type("Own", (Forgetful,), {"not_state": ("forgotten",)}), level=7)
     live("add")
     assert live.snapshot() and not live.machine.notices.texts
+
+
+@pytest.mark.parametrize("kind", [dict, OrderedDict])
+def test_an_own_snapshot_may_sort_its_keys_unless_their_order_is_state(kind):
+    class Sorting:
+        def __init__(self):
+            self.seats = kind()
+
+        @command
+        def add(self, name: str) -> None:
+            self.seats[name] = 1, 2
+
+        def snapshot(self):
+            return json.dumps(self.seats, sort_keys=True).encode()
+
+        def restore(self, data):
+            self.seats = kind(json.loads(data))
+
+    live = Local(Sorting, level=7)
+    live("add", "bob"), live("add", "ann")
+    if kind is dict:
+        assert live.snapshot() and "exactly: Sorting.seats" in live.machine.notices.texts[0]
+    else:
+        with pytest.raises(StateUnwritable, match=r"Sorting\.seats is"):
+            live.snapshot()
 
 
 def test_a_class_that_loses_something_from_the_beginning_still_starts():

@@ -10,7 +10,7 @@ from __future__ import annotations
 import reprlib
 import sys
 from array import array
-from collections import UserDict, UserList, deque
+from collections import OrderedDict, UserDict, UserList, deque
 from collections.abc import Iterator
 from datetime import date, time, timedelta
 from enum import Enum
@@ -90,6 +90,9 @@ def _is_alike(one: Any, other: Any) -> bool:  # noqa: ANN401
         return isinstance(other, _VALUES) and (one == other or repr(one) == repr(other))
     if isinstance(one, _SEQUENCES):
         return isinstance(other, _SEQUENCES) and len(one) == len(other)
+    is_ordered = isinstance(one, OrderedDict) and isinstance(other, dict)
+    if is_ordered and all(map(_is_value, one)) and list(one) != list(other):
+        return False
     for kind in (_MAPPINGS, _SETS):
         if isinstance(one, kind):
             is_same_size = isinstance(other, kind) and len(one) == len(other)

@@ -117,6 +117,8 @@ class Right:
 
 
 class OwnSnapshot:
+    not_state = ("_sums",)
+
     def __init__(self) -> None:
         self.counts = defaultdict(int)
         self.lock = threading.Lock()

@@ -119,7 +119,7 @@ def test_a_zone_and_an_int_in_a_float_are_no_fault():
         (Faulty, "lose_age", "Faulty.users['bob'].age is not of the type int: it is None"),
         (Faulty, "remember_too", "Faulty.asked has no annotation"),
         (Faulty, "add_admin", "add_admin(), no snapshot can be made:\n  Faulty.users['eve'] is an Admin"),
-        (Forgets, ("count", "ann"), "Forgets.counts is defaultdict('ann'), and restored defaultdict()"),
+        (Forgets, ("count", "ann"), "bring back everything: Forgets.counts is defaultdict("),
     ],
     ids=["None", "no annotation", "subclass", "own restore"],
 )  # fmt: skip

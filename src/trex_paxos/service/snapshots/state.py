@@ -41,7 +41,7 @@ from trex_paxos.service.snapshots.trial import LiveState, Passed, Trial
 from trex_paxos.service.values.kinds import Walk
 
 _AS_OBJECTS, _CONVERTED = "kept as objects", "converted"
-_UNTRIED = "untried"
+_OWN, _UNTRIED = "own snapshot", "untried"
 """The keys of warnings."""
 _UNFIT_MAX: Final = 2
 """After so many forks in a row that could not capture the state, the replica captures the state
@@ -216,9 +216,15 @@ class StateWriter:
         def chunks(data: bytes) -> Iterator[bytes]:
             passed = yield from child.receiving()
             self._check_trial(passed)
-            if passed.own_difference:
+            if passed.own_loss:
                 fault = "snapshot() and restore() do not bring back everything"
-                raise loss_error(f"{fault}: {passed.own_difference}", "Keep it in both")
+                raise loss_error(f"{fault}: {passed.own_loss}", "Keep it in both")
+            self._warn(
+                _OWN,
+                passed.own_difference,
+                "snapshot() and restore() do not bring back the state exactly: {}. If no result "
+                "depends on that, list the attribute in `not_state`.",
+            )
             yield from own_chunks(service.cls, data, lambda: hasher().call(_own_basis, data))
 
         return _in_turn(self._template, child, list(map(chunks, snapshots)))

@@ -59,6 +59,7 @@ from trex_paxos.service.snapshots.verify.record import (
 )
 from trex_paxos.service.snapshots.verify.views import Views
 from trex_paxos.service.values.kinds import Walk
+from trex_paxos.testing.attributes import differing_attributes
 
 _RAISE_LEVEL: Final = (
     f"A state can be kept as objects from feature level {OBJECTS_LEVEL} on. Run `trex upgrade "
@@ -82,6 +83,8 @@ class Passed(NamedTuple):
     """Why the typed form has failed for a class that does not ask for objects, or ""."""
     own_difference: str = ""
     """What a class's own ``snapshot`` and ``restore`` do not bring back."""
+    own_loss: str = ""
+    """The same, but only if data is missing or changed, and not merely reordered."""
     why_untried: str = ""
     """Why the state could not be restored for verification, or ""."""
 
@@ -217,6 +220,17 @@ def _verify(
 
 def _own_side(service: Service, instance: object) -> TrialSide:
     return TrialSide(instance, service.not_state, (), (), {})
+
+
+def _lost_data(service: Service, instance: object, data: bytes) -> str:
+    """How the data of ``instance`` differs after a restore of its own snapshot ``data``, or "".
+
+    The verifier also rejects a dict in another order, or a list for a tuple. But a correct
+    ``snapshot`` often sorts its keys or uses JSON, and that must not stop snapshots.
+    """
+    found = differing_attributes(instance, finished(restoring(service, data)))
+    lost = (text for name, text in found.items() if name not in service.not_state)
+    return "; ".join(f"{service.cls.__name__}.{text} after a restore" for text in lost)
 
 
 def _verify_own(service: Service, data: bytes, record: Record | None) -> Passed:
@@ -381,7 +395,10 @@ class Trial:
         if not self._why_untried:
             with suppress(Exception):  # the state may hold objects of other threads
                 record = record_of(_own_side(service, instance), {})
-        return self._ask(_verify_own, data, record) or Passed(why_untried=self._why_untried)
+        passed = self._ask(_verify_own, data, record) or Passed(why_untried=self._why_untried)
+        if passed.own_difference:
+            return passed._replace(own_loss=_lost_data(service, instance, data))
+        return passed
 
     def _verified(self, live: LiveState, form: _Form, chunks: list[bytes]) -> Findings | None:
         if self._why_untried:

@@ -56,8 +56,7 @@ def check_deterministic(service: type, calls: CallList, *, deadline_s: float = 6
 
     A dict at the end of a call holds keyword arguments, unless the method takes that dict as an
     argument. In a function, all calls return None. A class that uses a clock or randomness runs in
-    up to 16 processes, because two processes may get the same random outcome. A class with its own
-    ``snapshot`` may keep caches under names that begin with an underscore.
+    up to 16 processes, because two processes may get the same random outcome.
     """
     __tracebackhide__ = True  # pytest shows the caller's line
     if IN_CHILD in os.environ:
