@@ -10,6 +10,7 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from trex_paxos.dashboard.fmt import count, one_line
+from trex_paxos.dashboard.health.codes import Code
 
 Level: TypeAlias = Literal["ok", "note", "warn", "bad"]
 LEVELS: Final[tuple[Level, ...]] = ("ok", "note", "warn", "bad")
@@ -35,20 +36,20 @@ class Finding(msgspec.Struct, frozen=True):
     """What was found. This continues the subject, unless that is "cluster" or "here"."""
     advice: str
     """What to do; "" if nothing."""
-    code: str
-    """A stable name, such as "voter_silent". Code tells findings apart by this, never by words."""
+    code: Code
+    """Programs tell findings apart by this, never by words."""
     short: str = ""
     """A short form of ``words`` for the verdict; "" if there is none."""
 
 
 def well(check: str, subject: str, words: str) -> Finding:
     """The doctor's line for ``check``, if no rule finds anything under that heading."""
-    return Finding(check, "ok", subject, words, "", "well")
+    return Finding(check, "ok", subject, words, "", Code.WELL)
 
 
 def unchecked(check: str, subject: str, words: str, advice: str = "") -> Finding:
     """The doctor's note that evidence is missing."""
-    return Finding(check, "note", subject, words, advice, "unchecked")
+    return Finding(check, "note", subject, words, advice, Code.UNCHECKED)
 
 
 def some_of(names: Sequence[str], total: int) -> str:

@@ -14,6 +14,7 @@ from trex_paxos.core.stream.freshness import STALE_MS
 from trex_paxos.core.stream.listener_faults import unconfirmed_ms
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import as_markdown
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.heard import Span, lag_slots
 from trex_paxos.dashboard.health.evidence.heartbeats import heard_now, led_since_ms
 from trex_paxos.dashboard.health.evidence.majority import LEARNER, Health, listed
@@ -72,7 +73,9 @@ def explain_voter(view: View, voter: int) -> str:
     lines = [f"# Voter {voter}"]
     own = [each for each in findings(view) if each.subject == f"voter {voter}"]
     # While writes fail, a voter without a fault of its own must not say that all is well.
-    of_all = [each for each in findings(view) if each.code in (*WRITES_FAIL, "cut_off", "in_doubt")]
+    of_all = [
+        each for each in findings(view) if each.code in (*WRITES_FAIL, Code.CUT_OFF, Code.IN_DOUBT)
+    ]
     lines.append(_list(own or of_all))
     lines.append(_restart_words(judged, voter))
     digest = known.digest
@@ -241,7 +244,7 @@ def explain_listener(view: View, name: str, instance: int) -> str:
             ),
             GAPS_ADVICE,
         )
-        own.append(Finding("listeners", "note", f"listener {name}", words, advice, "gaps"))
+        own.append(Finding("listeners", "note", f"listener {name}", words, advice, Code.GAPS))
     lines.append(_list(own))
     ago = fmt.age(view.now_ms - known.heard_ms)
     through = "directly" if known.direct else "through a voter"

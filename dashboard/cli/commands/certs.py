@@ -191,7 +191,7 @@ def cert_issue(
 
 def _new_key_steps(cluster: ClusterConfig, voter: int, folder: Path) -> str:
     from trex_paxos.core.addresses import with_port
-    from trex_paxos.dashboard.health.judge.known_causes import how_to_record_key
+    from trex_paxos.dashboard.health.judge.signing_keys import how_to_record_key
 
     places = {each.id: with_port(each.host, each.client_port) for each in cluster.voters}
     is_alone = list(places) == [voter]

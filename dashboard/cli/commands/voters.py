@@ -20,6 +20,7 @@ from trex_paxos.dashboard.cli.common import (
     output,
     say,
 )
+from trex_paxos.dashboard.health.codes import Code
 
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
@@ -297,7 +298,7 @@ def _rows(
         heard = [peer.heard_ms for other in known for peer in other.peers if peer.voter == voter]
         heard_ms = min((ms for ms in heard if ms >= 0), default=None)
         answers = isinstance(status, Status)
-        learns = any(cause.code == "voter_learns" for cause in each.causes)
+        learns = any(cause.code == Code.VOTER_LEARNS for cause in each.causes)
         fixed = status.fixed if isinstance(status, Status) else None
         role = status.role if isinstance(status, Status) else None
         row: dict[str, object] = {
@@ -318,7 +319,8 @@ def _rows(
 
 def _words(found: dict[int, Status | Unavailable], judged: Health) -> list[str]:
     """Lines on the problems of each voter, and on how many voters may fail."""
-    from trex_paxos.dashboard.health.judge.voters import coming, eras_of
+    from trex_paxos.dashboard.health.evidence.known_causes import eras_of
+    from trex_paxos.dashboard.health.judge.voters import coming
 
     lines = [
         f"Voter {each.voter} {cause.words}. {cause.advice}"

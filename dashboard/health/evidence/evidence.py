@@ -20,6 +20,7 @@ from trex_paxos.core.metadata.members.marks import marks_of
 from trex_paxos.core.wire.messages import ListenerReport, Status, VoterDigest
 from trex_paxos.dashboard.health.evidence.heard import Heard
 from trex_paxos.dashboard.health.evidence.heartbeats import heard_now, known_from
+from trex_paxos.dashboard.health.evidence.known_causes import KnownCauses
 from trex_paxos.dashboard.health.evidence.majority import (
     RENEW,
     Health,
@@ -245,6 +246,11 @@ class Evidence(msgspec.Struct, frozen=True, kw_only=True, dict=True):
                     voter=voter, silent=why, silence=reply.silence, certificate_left_s=left_s
                 )
         return judge([replace(each, revoked=each.voter in self.revoked) for each in known.values()])
+
+    @cached_property
+    def known_causes(self) -> KnownCauses:
+        """The faults that explain symptoms which several rules report."""
+        return KnownCauses(self)
 
     @cached_property
     def reports(self) -> dict[int, Report]:

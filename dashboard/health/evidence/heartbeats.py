@@ -13,6 +13,7 @@ import msgspec
 
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, VoterDigest, Waits
 from trex_paxos.dashboard import fmt
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.heard import (
     HEARTBEAT_MS_MAX,
     HERE_SILENT_MS,
@@ -177,7 +178,7 @@ def _seen_causes(view: Heard, voter: VoterView) -> Iterator[Cause]:
     """The problems of ``voter`` that only an observer can see: an old disk, frequent restarts."""
     if voter.rolled_ms is not None:
         yield Cause(
-            "rolled_back",
+            Code.ROLLED_BACK,
             "old disk",
             "runs with an old boot number: its disk was restored from an older copy",
             "It must not vote. Stop it, and put its newest journal back. If that is lost, delete "
@@ -186,7 +187,7 @@ def _seen_causes(view: Heard, voter: VoterView) -> Iterator[Cause]:
     recent = _boots(view, voter)
     if recent >= BOOTS_OFTEN:
         yield Cause(
-            "boot_loop",
+            Code.BOOT_LOOP,
             "restarts again and again",
             f"restarted {recent} times within a minute",
             f"Its log says why it exits: `journalctl -u trex-voter@{voter.voter}`.",

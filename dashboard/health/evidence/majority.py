@@ -21,6 +21,7 @@ from trex_paxos.core.monitoring.alarms import DISK_STALL_ADVICE
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS, LONG_SYNC_MS, STALL_MS
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, MissingVote, Status, VoterDigest, Waits
 from trex_paxos.dashboard import fmt
+from trex_paxos.dashboard.health.codes import Code
 
 LINK_MS: Final = 500
 """A leader and a voter that have not heard from each other for longer than this are cut off.
@@ -59,7 +60,7 @@ class Cause(msgspec.Struct, frozen=True):
     """A reason why a voter does not count towards a majority. ``code`` is a stable name, ``short``
     fits a table column, ``words`` continues "voter 3 …", and ``advice`` is what to do."""
 
-    code: str
+    code: Code
     short: str
     words: str
     advice: str
@@ -129,7 +130,7 @@ class VoterHealth(msgspec.Struct, frozen=True):
     @property
     def is_silent(self) -> bool:
         """True if there is no current report from the voter."""
-        return any(each.code == "voter_silent" for each in self.causes)
+        return any(each.code == Code.VOTER_SILENT for each in self.causes)
 
 
 class Health(msgspec.Struct, frozen=True):
@@ -367,7 +368,7 @@ class _Judge:
                 advice = advice or _MAY_BE_STOPPED.format(voter.voter) + _if_lost(
                     voter.voter, has_majority=self.has_majority, knows_eras=self.knows_eras
                 )
-                yield Cause("voter_silent", "silent", voter.silent, advice)
+                yield Cause(Code.VOTER_SILENT, "silent", voter.silent, advice)
             yield from voter.others
             return
         if voter.learns:
@@ -380,11 +381,11 @@ class _Judge:
                     "their old disks."
                 )
             words = "has a new disk: it copies the log and does not vote yet"
-            yield Cause("voter_learns", "does not vote", words, advice)
+            yield Cause(Code.VOTER_LEARNS, "does not vote", words, advice)
             return
         if voter.revoked:
             yield Cause(
-                "certificate_revoked",
+                Code.CERTIFICATE_REVOKED,
                 "certificate revoked",
                 "has a certificate that was revoked, so the other voters refuse it",
                 f"Issue a new one with `trex cert renew voter-{voter.voter}`, and copy its folder "
@@ -396,7 +397,7 @@ class _Judge:
                 few = self.majority - 1
                 is_explained = sum(not each.revoked for each in self.speaking) < self.majority
                 yield Cause(
-                    "voter_isolated",
+                    Code.VOTER_ISOLATED,
                     "cut off from a majority",
                     f"hears from {f'fewer than {few}' if few > 1 else 'none of the'} other voters",
                     "See the other voters' problems first." if is_explained else _NETWORK,
@@ -407,7 +408,7 @@ class _Judge:
                 yield _not_accepting(self.missing[voter.voter], self.leader)
             if voter.promised > self.ballot:
                 yield Cause(
-                    "promised_higher",
+                    Code.PROMISED_HIGHER,
                     "promised a higher ballot",
                     f"has promised ballot {voter.promised} and so accepts nothing from voter "
                     f"{self.leader}, which leads under the lower ballot {self.ballot}",
@@ -426,7 +427,7 @@ class _Judge:
         if unheard and deaf:
             since = _since(voter.hears[leader], ",")
             yield Cause(
-                "voter_missed",
+                Code.VOTER_MISSED,
                 "cut off from the leader",
                 f"has had no contact with the leader, voter {leader}{since}",
                 _NETWORK,
@@ -434,7 +435,7 @@ class _Judge:
         elif unheard:
             since = _since(self.known[leader].hears[voter.voter])
             yield Cause(
-                "voter_missed",
+                Code.VOTER_MISSED,
                 "not heard by the leader",
                 f"has not been heard from by the leader{since}",
                 _NETWORK,
@@ -442,7 +443,7 @@ class _Judge:
         elif deaf:
             since = _since(voter.hears[leader])
             yield Cause(
-                "voter_alone" if searching else "one_way",
+                Code.VOTER_ALONE if searching else Code.ONE_WAY,
                 "does not hear the leader",
                 f"has not heard from the leader, voter {leader}{since}, although the leader hears "
                 "it",
@@ -450,7 +451,7 @@ class _Judge:
             )
         elif searching:
             yield Cause(
-                "voter_alone",
+                Code.VOTER_ALONE,
                 "looks for a leader",
                 f"looks for a leader, although voter {leader} leads",
                 _NETWORK,
@@ -637,11 +638,11 @@ LINK_CAUSES: Final = (
 _NETWORK: Final = f"Read its log. {LINK_CAUSES}"
 REPAIR_CUT: Final = f"{LINK_CAUSES} If another voter fails, they may not find a leader."
 _CUT_OFF: Final = (
-    "voter_missed",
-    "voter_alone",
-    "one_way",
-    "voter_isolated",
-    "certificate_revoked",
+    Code.VOTER_MISSED,
+    Code.VOTER_ALONE,
+    Code.ONE_WAY,
+    Code.VOTER_ISOLATED,
+    Code.CERTIFICATE_REVOKED,
 )
 """The codes of the causes that mean a voter is cut off from the leader or from a majority."""
 
@@ -681,28 +682,28 @@ def _own_causes(voter: Known) -> Iterable[Cause]:
     """The reasons why ``voter`` cannot support any leader."""
     if voter.has_room is False:
         yield Cause(
-            "disk_full",
+            Code.DISK_FULL,
             "disk full",
             f"accepts no writes: its disk is full ({fmt.size(voter.free_bytes)} free)",
             FREE_SPACE,
         )
     elif voter.has_room is None:
         yield Cause(
-            "voter_starting",
+            Code.VOTER_STARTING,
             "starting",
             "has just started and has not reported its free disk space yet",
             "Wait a few seconds.",
         )
     if _is_disk_stalled(voter):
         yield Cause(
-            "disk_stalled",
+            Code.DISK_STALLED,
             "disk stalled",
             f"accepts no writes: its disk has not finished a sync{_since(voter.waits.sync_ms)}",
             DISK_STALL_ADVICE,
         )
     elif voter.behind:
         yield Cause(
-            "voter_behind",
+            Code.VOTER_BEHIND,
             "behind",
             f"is {fmt.plural(voter.behind, 'slot')} behind and is catching up",
             "Wait until it has caught up. If `committed` does not rise, check its disk and its "
@@ -732,7 +733,7 @@ def _not_accepting(missing: MissingVote, leader: int) -> Cause:
             "Otherwise check its load and its disk."
         )
     return Cause(
-        "voter_not_accepting",
+        Code.VOTER_NOT_ACCEPTING,
         "no answer to proposals",
         f"answers heartbeats, but has not answered a proposal of {fmt.size(missing.size_bytes)}"
         f"{_since(missing.wait_ms)}",
@@ -744,7 +745,7 @@ def _certificate_ended(voter: Known) -> Cause:
     left_s = voter.certificate_left_s
     ago = f" {fmt.age(-1_000 * left_s)} ago" if left_s else ""
     return Cause(
-        "certificate_ended",
+        Code.CERTIFICATE_ENDED,
         "certificate ended",
         f"has a certificate that ended{ago}, so no new client can connect to it",
         RENEW,

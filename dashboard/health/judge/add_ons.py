@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from trex_paxos.add_ons import AddOnModule, has_add_on
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.dashboard.fmt import plural
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
 from trex_paxos.dashboard.health.evidence.majority import listed
 from trex_paxos.dashboard.health.finding import Finding, well
@@ -26,7 +27,7 @@ def etcd_endpoints(evidence: Evidence) -> Iterator[Finding]:
             "etcd", "note", "cluster",
             f"{plural(only_read, 'endpoint')} without credentials: clients can only read there",
             "To let them write, run `trex cert issue --role writer etcd`, and copy the folder.",
-            "etcd_only_reads",
+            Code.ETCD_ONLY_READS,
         )  # fmt: skip
     if serving := states.count(EtcdState.SERVES):
         yield well("etcd", "cluster", f"served by {plural(serving, 'listener')}")
@@ -40,7 +41,7 @@ def service_warnings(evidence: Evidence) -> Iterator[Finding]:
             voters.setdefault(text, []).append(voter)
     for text, ids in voters.items():
         words = f"warning from {listed(ids)}: {text}"
-        yield Finding("service", "note", "cluster", words, "", "service_warning")
+        yield Finding("service", "note", "cluster", words, "", Code.SERVICE_WARNING)
 
 
 def groups(evidence: Evidence) -> Iterator[Finding]:

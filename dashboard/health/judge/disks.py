@@ -14,6 +14,7 @@ from trex_paxos.core.monitoring.vitals import (
 )
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import count, micros, plural, size
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.evidence import Evidence, Report
 from trex_paxos.dashboard.health.evidence.majority import FREE_SPACE, knows_free_space
 from trex_paxos.dashboard.health.finding import Finding, subject_has, unchecked, well
@@ -53,17 +54,17 @@ def _low_space(
     if free_bytes < free_bytes_min:
         yield Finding(
             "disk room", "bad", subject, f"{words}, less than free_bytes_min ({least})",
-            FREE_SPACE, "disk_full", "disk full",
+            FREE_SPACE, Code.DISK_FULL, "disk full",
         )  # fmt: skip
     elif free_bytes < FREE_TIMES * free_bytes_min:
         yield Finding(
             "disk room", "warn", subject,
             f"{words}; below {least} a voter stops accepting writes",
             "Free some space soon, or lower retain_bytes or snapshots_kept in [journal].",
-            "disk_low", "disk nearly full",
+            Code.DISK_LOW, "disk nearly full",
         )  # fmt: skip
     elif free_bytes < FREE_BYTES_LOW:
-        yield Finding("disk room", "note", subject, words, "", "disk_low")
+        yield Finding("disk room", "note", subject, words, "", Code.DISK_LOW)
 
 
 def _slow_voters(reports: Mapping[int, Report]) -> Iterator[Finding]:
@@ -83,7 +84,7 @@ def _slow_voters(reports: Mapping[int, Report]) -> Iterator[Finding]:
             "disk speed", "warn", "cluster", f"the voters' disks are slow: a sync takes {times}",
             "Every commit waits for them. Check what they share, such as a host or a storage "
             "system, and whether other programs write to them.",
-            "slow_disk", "slow disks",
+            Code.SLOW_DISK, "slow disks",
         )  # fmt: skip
     for voter, own_us in took_us.items():
         others = [each for other, each in took_us.items() if other != voter and each]
@@ -97,7 +98,7 @@ def _slow_voters(reports: Mapping[int, Report]) -> Iterator[Finding]:
                 f"needed {micros(1000 * waits.longest_sync_ms)} for one sync of its disk within "
                 f"the last {LONG_SYNC_KEPT_MS // 60_000} minutes",
                 _SLOW_ADVICE,
-                "slow_disk", "disk stalled lately",
+                Code.SLOW_DISK, "disk stalled lately",
             )  # fmt: skip
         elif odd or (own_us >= SYNC_SLOW_US and not are_all_slow):
             which = "median" if own_us == reports[voter].fsync_p50_us else "p99"
@@ -108,7 +109,7 @@ def _slow_voters(reports: Mapping[int, Report]) -> Iterator[Finding]:
                 "disk speed", "warn", f"voter {voter}",
                 f"needs {fmt.micros(own_us)} ({which}) to sync its disk{usual}",
                 _SLOW_ADVICE,
-                "slow_disk", "slow disk",
+                Code.SLOW_DISK, "slow disk",
             )  # fmt: skip
 
 
@@ -144,7 +145,7 @@ def speed(evidence: Evidence) -> Iterator[Finding]:
                 f"{place.directory}: {place.trouble}",
                 "" if place.free_bytes is not None
                 else "Check this disk and how it is mounted. No voter or listener can run on it.",
-                "disk_trouble", "disk unusable",
+                Code.DISK_TROUBLE, "disk unusable",
             )  # fmt: skip
             continue
         slowest = max(slowest, place.sync_p99_us)
@@ -154,7 +155,7 @@ def speed(evidence: Evidence) -> Iterator[Finding]:
                 f"a sync in {place.directory} takes {micros(place.sync_p50_us)}, and the slowest "
                 f"test sync took {micros(place.sync_p99_us)}",
                 "This was measured just now. Check whether another program writes to that disk.",
-                "slow_disk", "slow disk",
+                Code.SLOW_DISK, "slow disk",
             )  # fmt: skip
     if slowest:
         yield well("disk speed", "cluster", f"the slowest syncs take {micros(slowest)} (p99)")
@@ -172,7 +173,7 @@ def journal(evidence: Evidence) -> Iterator[Finding]:
                 "has a corrupt or missing segment in its journal, and cannot serve those slots",
                 f"Check its disk, and run `trex-voter verify --id {voter}` on its machine before "
                 'you restart it. See "A journal segment is corrupt" in docs/troubleshooting.md.',
-                "journal_corrupt", "corrupt journal",
+                Code.JOURNAL_CORRUPT, "corrupt journal",
             )  # fmt: skip
     settings = evidence.view.journal
     most = JOURNAL_TIMES * (settings.retain_bytes + 2 * settings.segment_bytes)
@@ -189,7 +190,7 @@ def journal(evidence: Evidence) -> Iterator[Finding]:
                 f"has a last snapshot that is {plural(age_slots, 'slot')} old; it should "
                 f"write one every {count(step)}",
                 f"`trex snapshot --voter {voter}` writes one now. If that fails, its log says why.",
-                "old_snapshot", "old snapshot",
+                Code.OLD_SNAPSHOT, "old snapshot",
             )  # fmt: skip
         if each.journal_bytes > most:
             yield Finding(
@@ -198,7 +199,7 @@ def journal(evidence: Evidence) -> Iterator[Finding]:
                 f"{size(settings.retain_bytes)}",
                 "Old segments are deleted once a snapshot covers them. Check that it writes "
                 "snapshots.",
-                "large_journal", "large journal",
+                Code.LARGE_JOURNAL, "large journal",
             )  # fmt: skip
     if known:
         yield well(

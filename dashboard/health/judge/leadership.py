@@ -10,6 +10,7 @@ from typing import Final
 from trex_paxos.core.wire.messages import Ballot
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import age, plural
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.evidence import Evidence, Report
 from trex_paxos.dashboard.health.evidence.heard import PAST_WHY, Heard
 from trex_paxos.dashboard.health.evidence.heartbeats import claimants, heard_now
@@ -46,12 +47,12 @@ def quorum(evidence: Evidence) -> Iterator[Finding]:
         yield Finding(
             "quorum", "bad", "cluster", f"it is unknown whether writes succeed: {judged.why}",
             judged.advice,
-            "writes_unknown",
+            Code.WRITES_UNKNOWN,
         )  # fmt: skip
     elif judged.writes is False:
-        code = "quorum_late" if judged.leader else "no_quorum"
+        code = Code.QUORUM_LATE if judged.leader else Code.NO_QUORUM
         if judged.state == "no leader":
-            code = "writes_wait"
+            code = Code.WRITES_WAIT
         yield Finding(
             "quorum", "bad", "cluster", f"writes fail: {judged.why}",
             _how_to_write_again(judged),
@@ -61,7 +62,7 @@ def quorum(evidence: Evidence) -> Iterator[Finding]:
         yield Finding(
             "quorum", "warn", "cluster", f"{words}: the cluster can lose no more voters",
             "Fix the problems that are listed here.",
-            "no_reserve",
+            Code.NO_RESERVE,
         )  # fmt: skip
     else:
         yield well("quorum", "cluster", f"{words}; {judged.can_lose} more may fail")
@@ -93,10 +94,10 @@ def leader(evidence: Evidence) -> Iterator[Finding]:
             "cluster",
             f"it is unknown who leads: {judged.why}",
             "",
-            "leader_unknown",
+            Code.LEADER_UNKNOWN,
         )
         return
-    code = "no_leader" if judged.state == "no leader" else "none_electable"
+    code = Code.NO_LEADER if judged.state == "no leader" else Code.NONE_ELECTABLE
     doing = _doing(evidence.reports)
     short = f"no leader for {age(_leaderless_ms(evidence.view))}{doing}"
     advice = (
@@ -104,10 +105,14 @@ def leader(evidence: Evidence) -> Iterator[Finding]:
         "voters reach each other on their peer_port (UDP), and that every voter ran at least once "
         "since `trex-voter format`."
     )
+    if judged.is_majority_lost or evidence.revoked:
+        advice = ""
+    if code == Code.NO_LEADER:
+        advice = evidence.known_causes.of_cut_link() or advice
     yield Finding(
         "leader", "bad", "cluster",
         f"no voter leads, so writes fail{doing}",
-        "" if judged.is_majority_lost or evidence.revoked else advice,
+        advice,
         code, short,
     )  # fmt: skip
 
@@ -146,16 +151,17 @@ def heartbeats(evidence: Evidence) -> Iterator[Finding]:
             f"{judged.leader}",
             "Nothing can be committed under the lower ballot. If this lasts for more than a "
             "second, that voter is cut off from the others: check its network.",
-            "two_leaders",
+            Code.TWO_LEADERS,
         )  # fmt: skip
     if judged.writes is not False and judged.voter(judged.leader).is_silent:
         yield Finding(
             "leader", "warn", "cluster",
             judged.why,
-            "This machine hears the other voters. The leader may have just stopped, or the fault "
-            "may be in its address, its credentials, its [stream] interface or ttl, or the "
-            "switches between.",
-            "leader_unheard",
+            evidence.known_causes.of_missing_stream()
+            or "This machine hears the other voters. The leader may have just stopped, or the "
+            "fault may be in its address, its credentials, its [stream] interface or ttl, or "
+            "the switches between.",
+            Code.LEADER_UNHEARD,
         )  # fmt: skip
     if leader.stuck_ms is not None and heard_now(view, leader):
         reported_ms = leader.digest.waits.commit_ms if leader.digest else 0
@@ -168,7 +174,7 @@ def heartbeats(evidence: Evidence) -> Iterator[Finding]:
                 "They have not reached the disks of a majority. Check whether the leader's link "
                 "is full, and then the network and the disks of the other voters. "
                 f"{FULL_LINK_ADVICE}",
-                "stuck", "nothing is committed",
+                Code.STUCK, "nothing is committed",
             )  # fmt: skip
     late_ms = view.now_ms - (leader.heard_ms or 0)
     if heard_now(view, leader) and late_ms > QUORUM_LATE_MS:
@@ -177,7 +183,7 @@ def heartbeats(evidence: Evidence) -> Iterator[Finding]:
             f"leads, but has not been heard from for {fmt.age(late_ms)}",
             "It sends ten heartbeats a second. It may have just stopped or paused, or this machine "
             "may be losing them.",
-            "leader_late", f"not heard from for {fmt.age(late_ms)}",
+            Code.LEADER_LATE, f"not heard from for {fmt.age(late_ms)}",
         )  # fmt: skip
 
 
@@ -195,7 +201,7 @@ def elections(evidence: Evidence) -> Iterator[Finding]:
             "The logs of the voters and the timeline of `trex-dash` say why. The usual causes are "
             "slow disks, full links and overloaded machines: [timing] election_ticks_min must be "
             "longer than their pauses.",
-            "elections",
+            Code.ELECTIONS,
         )  # fmt: skip
     words = f"{plural(changes, 'change')} of leader seen in the last {age(ELECTIONS_MS)}"
     yield well("elections", "cluster", words)

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
 from trex_paxos.dashboard.health.evidence.majority import listed
 from trex_paxos.dashboard.health.finding import Finding
@@ -26,5 +27,5 @@ def still(evidence: Evidence) -> Iterator[Finding]:
             "address, a firewall (peer_port, TCP), packet loss, a small MTU, and a certificate or "
             "clock that makes TLS fail. A leader that cannot reach a majority steps down, if the "
             "others can form one.",
-            "link_still", f"no TCP to {others}",
+            Code.LINK_STILL, f"no TCP to {others}",
         )  # fmt: skip

@@ -17,6 +17,7 @@ from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.wire.messages import ComparedSoFar, Status
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import count
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
 from trex_paxos.dashboard.health.evidence.majority import listed
 from trex_paxos.dashboard.health.finding import HERE, Finding, Level, first_of, well
@@ -43,7 +44,7 @@ def comparison(evidence: Evidence) -> Iterator[Finding]:
     for name in names:
         yield Finding(
             "replicas", "note", f"listener {name}", alarms.UNCOMPARED_WORDS,
-            alarms.UNCOMPARED_ADVICE, "not_compared",
+            alarms.UNCOMPARED_ADVICE, Code.NOT_COMPARED,
         )  # fmt: skip
     if names or found:
         return
@@ -69,7 +70,7 @@ def quotas(evidence: Evidence) -> Iterator[Finding]:
                 f"{quota.what} ({percent} %)",
                 "Writes that would exceed the limit are rejected, and no setting raises it. "
                 f"{cure}.",
-                f"quota_{quota.name}", f"{percent} % of the limit of {quota.name} used",
+                Code(f"quota_{quota.name}"), f"{percent} % of the limit of {quota.name} used",
             )  # fmt: skip
 
 
@@ -86,7 +87,7 @@ def versions(evidence: Evidence) -> Iterator[Finding]:
         subjects.setdefault(version, []).append(subject)
     words = f"{nodes[0][1]} everywhere" if len(subjects) == 1 else "an upgrade is under way"
     if upgrade := feature_levels.ready({each.voter: each.status for each in evidence.replies}):
-        yield Finding("versions", "note", "cluster", words, upgrade, "level_unused")
+        yield Finding("versions", "note", "cluster", words, upgrade, Code.LEVEL_UNUSED)
     if len(subjects) < 2:
         yield well("versions", "cluster", words)
         return
@@ -94,11 +95,11 @@ def versions(evidence: Evidence) -> Iterator[Finding]:
         f"{version}: {first_of(subjects[version])}"
         for version in sorted(subjects, key=fmt.version_order)
     )
-    code, short = "node_versions", ""
+    code, short = Code.NODE_VERSIONS, ""
     voters = Counter(version for subject, version in nodes if subject.startswith("voter "))
     if len(voters) > 1:
         several = ", ".join(f"{version} ({number})" for version, number in voters.most_common())
-        code, short = "versions", f"voters run different versions: {several}"
+        code, short = Code.VERSIONS, f"voters run different versions: {several}"
     yield Finding(
         "versions", "note", "cluster", f"the versions differ. {listed}",
         "This is normal during an upgrade. Finish the upgrade.", code, short,
@@ -121,7 +122,7 @@ def unsupported_versions(evidence: Evidence) -> Iterator[Finding]:
             "versions", "warn", "cluster",
             f"older than {OLDEST_PEER}, and not supported beside this version: {first_of(old)}",
             f"Upgrade these processes to {OLDEST_PEER}: see docs/upgrading.md.",
-            "version_unsupported", f"processes older than {OLDEST_PEER}",
+            Code.VERSION_UNSUPPORTED, f"processes older than {OLDEST_PEER}",
         )  # fmt: skip
 
 
@@ -147,11 +148,11 @@ def voter_alarms(evidence: Evidence) -> Iterator[Finding]:
     for voter, report in reports.items():
         who, found = f"voter {voter}", report.divergence
         if found and (found.outvoted or not outvoted.issuperset(found.voters)):
-            code, short = "voters_differ", "state differs"
+            code, short = Code.VOTERS_DIFFER, "state differs"
             if found.only_bytes:
-                code, short = "snapshots_differ", "snapshots differ"
+                code, short = Code.SNAPSHOTS_DIFFER, "snapshots differ"
             elif found.outvoted:
-                code, short = "voter_diverged", "diverged"
+                code, short = Code.VOTER_DIVERGED, "diverged"
             advice = alarms.divergence_advice(found, voter, report.machine)
             level: Level = "warn" if found.only_bytes else "bad"
             words = alarms.divergence_words(found)
@@ -161,18 +162,20 @@ def voter_alarms(evidence: Evidence) -> Iterator[Finding]:
             why = alarms.one_line(report.snapshot_error, WHY_BYTES_MAX)
             words = f"cannot write a snapshot: {why.rstrip('.')}"
             advice = alarms.SNAPSHOT_ADVICE.format(voter)
-            yield Finding("snapshots", "warn", who, words, advice, "snapshot_failed", "no snapshot")
+            yield Finding(
+                "snapshots", "warn", who, words, advice, Code.SNAPSHOT_FAILED, "no snapshot"
+            )
         if report.is_archive_down:
             words = "has lost its archive process, which serves catch-up, backups and its metrics"
             advice = (
                 "The voter restarts that process if it can. If the problem persists, see "
                 "`voter.archive.ended` in the voter's log."
             )
-            yield Finding("archives", "warn", who, words, advice, "archive_down", "archive down")
+            yield Finding("archives", "warn", who, words, advice, Code.ARCHIVE_DOWN, "archive down")
         if report.are_credentials_refused:
             words = "cannot use the files in its folder of credentials, and may not start again"
             advice = "`voter.credentials.refused` in the voter's log says what to fix."
-            code, short = "credentials_refused", "credentials refused"
+            code, short = Code.CREDENTIALS_REFUSED, "credentials refused"
             yield Finding("certificates", "warn", who, words, advice, code, short)
 
 
@@ -188,7 +191,7 @@ def gaps(statuses: Mapping[int, Status]) -> list[Finding]:
     return list(_behind(statuses, compared))
 
 
-def _gap(words: str, advice: str, code: str = "not_compared") -> Finding:
+def _gap(words: str, advice: str, code: Code = Code.NOT_COMPARED) -> Finding:
     return Finding("replicas", "note", "cluster", words, advice, code)
 
 
@@ -253,5 +256,5 @@ def _behind(
             f"the state of {listed(behind)} has not been compared with a majority {when}",
             "Voters compare their states automatically, and do so sooner when writes pause. To do "
             "it now, pause the writes and run `trex snapshot --voter N` for each voter.",
-            "unchecked" if is_built_in else "not_compared",
+            Code.UNCHECKED if is_built_in else Code.NOT_COMPARED,
         )

@@ -15,19 +15,24 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from trex_paxos.core.monitoring.members import Trouble
 from trex_paxos.dashboard.fmt import count, one_line, plural
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
 from trex_paxos.dashboard.health.evidence.ring_counts import Kind
 from trex_paxos.dashboard.health.finding import LEVELS, Finding, subject_of
-from trex_paxos.dashboard.health.judge.members import CHECK, CODES, MANY_DOWN, SOME_DOWN
+from trex_paxos.dashboard.health.judge.members import CHECK, CODES
 
 RINGS_NAMED: Final = 2
 """More would not fit into three lines of 80 columns, beside what is said of the voters."""
-_ON_RINGS: Final = (*CODES.values(), SOME_DOWN)
-_ON_FAULTS: Final = (MANY_DOWN, SOME_DOWN, CODES[Trouble.MANY_LOST], CODES[Trouble.OUT_OF_ORDER])
+_ON_RINGS: Final = (*CODES.values(), Code.MEMBERS_DOWN)
+_ON_FAULTS: Final = (
+    Code.MEMBERS_MANY_DOWN,
+    Code.MEMBERS_DOWN,
+    Code.MEMBERS_MANY_LOST,
+    Code.MEMBERS_OUT_OF_ORDER,
+)
 """The codes of findings that count a ring's members with a fault."""
-_ON_ALL_FAULTS: Final = ("member_silent", "member_failing")
+_ON_ALL_FAULTS: Final = (Code.MEMBER_SILENT, Code.MEMBER_FAILING)
 """The codes under which the doctor counts those of all rings together."""
 
 

@@ -18,6 +18,7 @@ from trex_paxos.core.metadata.nodes.view import NAMES_SHOWN, NodeRing, named
 from trex_paxos.core.metadata.rings.places import place_of
 from trex_paxos.core.metadata.rings.specs import key_of
 from trex_paxos.dashboard.fmt import age, one_line, plural
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence import ring_sentences
 from trex_paxos.dashboard.health.evidence.ring_report import (
     RETRIES,
@@ -227,7 +228,7 @@ def findings(report: RingReport, now_ms: int) -> Iterator[Finding]:
             subject_of(report.view.name),
             words,
             advice,
-            "ring_detail",
+            Code.RING_DETAIL,
             "needs attention",
         )
 

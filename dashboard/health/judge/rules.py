@@ -10,19 +10,20 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
 from trex_paxos.dashboard.health.finding import LEVELS, Finding
 from trex_paxos.dashboard.health.judge import (
     add_ons,
     certificates,
     disks,
-    known_causes,
     leadership,
     links,
     listeners,
     members,
     replicas,
     rings,
+    signing_keys,
     stream,
     this_machine,
     voters,
@@ -39,7 +40,7 @@ RULES: Final[tuple[Callable[[Evidence], Iterable[Finding]], ...]] = (
     leadership.elections,
     voters.answers,
     voters.causes,
-    known_causes.signing_keys,
+    signing_keys.unrecorded,
     voters.links,
     links.still,
     voters.relays,
@@ -93,17 +94,16 @@ def apply_rules(evidence: Evidence) -> list[Finding]:
     Two rules may find the same fault in different evidence. Then the earlier rule reports it.
     """
     found: list[Finding] = []
-    told: set[tuple[str, str, str]] = set()
+    told: set[tuple[str, str, Code]] = set()
     for rule in RULES:
         new = [each for each in dict.fromkeys(rule(evidence)) if _fault(each) not in told]
         told.update(map(_fault, new))
         found += new
     if evidence.is_starved:
         found = this_machine.without_doubtful(evidence, found)
-    found = [known_causes.explained(each, evidence) for each in found]
     found.sort(key=lambda each: -LEVELS.index(each.level))
-    return list(listeners.by_cause(found, evidence.health))
+    return list(listeners.one_per_silence(found))
 
 
-def _fault(finding: Finding) -> tuple[str, str, str]:
+def _fault(finding: Finding) -> tuple[str, str, Code]:
     return finding.check, finding.subject, finding.code

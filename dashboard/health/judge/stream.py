@@ -10,6 +10,7 @@ from typing import Final
 from trex_paxos.core.addresses import with_port
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import age, count, plural
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.evidence import Evidence, Reception
 from trex_paxos.dashboard.health.evidence.heard import (
     HERE_SILENT_MS,
@@ -50,7 +51,7 @@ def arrival(evidence: Evidence) -> Iterator[Finding]:
             f"this process cannot decrypt the stream: {reception.key_trouble}",
             "Until a leader provides the stream key, listeners with these credentials lag behind, "
             "because they can only download what they have missed.",
-            "no_stream_key", "no stream key",
+            Code.NO_STREAM_KEY, "no stream key",
         )  # fmt: skip
         return
     if reception.has_old_key:
@@ -58,12 +59,13 @@ def arrival(evidence: Evidence) -> Iterator[Finding]:
             "stream key", "note", "here",
             "the stream key in keys.toml is outdated, and the voters gave the current one",
             "Only a voter needs a new copy of its folder.",
-            "old_stream_key",
+            Code.OLD_STREAM_KEY,
         )  # fmt: skip
     if reception.unicast or reception.stream.mode == "unicast":
         yield from _by_unicast(evidence, reception, name)
     elif here.trouble:
-        yield Finding(name, "bad", "here", here.trouble, "", "no_stream", "no stream")
+        advice = evidence.known_causes.of_missing_stream()
+        yield Finding(name, "bad", "here", here.trouble, advice, Code.NO_STREAM, "no stream")
         return
     else:
         yield from _by_multicast(evidence, reception, name)
@@ -73,7 +75,7 @@ def arrival(evidence: Evidence) -> Iterator[Finding]:
             "a copy of this cluster uses the same multicast group. The processes of this cluster "
             "ignore it",
             "To keep the two apart, give the copy another [stream] group in its cluster file.",
-            "cluster_copy",
+            Code.CLUSTER_COPY,
         )  # fmt: skip
     if here.drops:
         yield Finding(
@@ -81,7 +83,7 @@ def arrival(evidence: Evidence) -> Iterator[Finding]:
             f"this machine dropped {count(here.drops)} datagrams while the doctor ran, "
             "because a receive buffer was full",
             "A process here reads too slowly, or its buffer is too small. Raise net.core.rmem_max.",
-            "datagrams_dropped", "drops datagrams",
+            Code.DATAGRAMS_DROPPED, "drops datagrams",
         )  # fmt: skip
 
 
@@ -91,9 +93,9 @@ def _by_multicast(evidence: Evidence, reception: Reception, name: str) -> Iterat
     heard, answered = set(evidence.heard), set(evidence.statuses)
     listened = age(reception.listened_ms)
     check = (
-        f"check [stream] interface ({stream.interface}) and ttl ({stream.ttl}) in the cluster file "
+        f"Check [stream] interface ({stream.interface}) and ttl ({stream.ttl}) in the cluster file "
         "of both machines, and that the switches between them forward the group (IGMP snooping "
-        "needs a querier)"
+        "needs a querier)."
     )
     if not heard and not answered:
         yield Finding(
@@ -102,7 +104,7 @@ def _by_multicast(evidence: Evidence, reception: Reception, name: str) -> Iterat
             "here",
             f"nothing was received from {group} in {listened}, and no voter answers",
             "",
-            "cut_off",
+            Code.CUT_OFF,
             "disconnected from the voters",
         )
     elif not heard:
@@ -112,17 +114,19 @@ def _by_multicast(evidence: Evidence, reception: Reception, name: str) -> Iterat
             f"nothing was received from {group} in {listened}, although {listed(sorted(answered))} "
             f"{_answer(answered)} over TCP: multicast probably does not reach this machine"
             f"{others}",
-            "Until this is repaired, listeners here lag behind, because they can only catch up "
-            f"over TCP. {check[0].upper()}{check[1:]}.",
-            "no_stream", "no stream",
+            evidence.known_causes.of_missing_stream()
+            or "Until this is repaired, listeners here lag behind, because they can only catch up "
+            f"over TCP. {check}",
+            Code.NO_STREAM, "no stream",
         )  # fmt: skip
     else:
         for voter in sorted(answered - heard):
             yield Finding(
                 name, "warn", f"voter {voter}",
                 f"it answers over TCP, but none of its heartbeats came from {group} in {listened}",
-                f"While it leads, listeners here receive nothing. {check[0].upper()}{check[1:]}.",
-                "no_heartbeat", "no heartbeats",
+                evidence.known_causes.of_missing_heartbeats(voter)
+                or f"While it leads, listeners here receive nothing. {check}",
+                Code.NO_HEARTBEAT, "no heartbeats",
             )  # fmt: skip
     if heard:
         words = f"heartbeats of {listed(sorted(heard))} received from {group}"
@@ -140,17 +144,19 @@ def _by_unicast(evidence: Evidence, reception: Reception, name: str) -> Iterator
             name, "bad", "here",
             f"the stream could not be received by unicast, {although or 'and no voter answers'}: "
             f"{reception.unfollowed or 'nothing came'}",
-            "Until this is repaired, listeners here lag behind, because they can only download "
+            evidence.known_causes.of_missing_stream()
+            or "Until this is repaired, listeners here lag behind, because they can only download "
             f"what they have missed. {causes}",
-            "no_stream", "no stream",
+            Code.NO_STREAM, "no stream",
         )  # fmt: skip
         return
     for voter in sorted(answered - heard):
         yield Finding(
             name, "warn", f"voter {voter}",
             f"it answers over TCP, but none of its heartbeats came by {reception.unicast}",
-            f"While it leads, listeners here lag behind. {ARCHIVE_CAUSES}",
-            "no_heartbeat", "no heartbeats",
+            evidence.known_causes.of_missing_heartbeats(voter)
+            or f"While it leads, listeners here lag behind. {ARCHIVE_CAUSES}",
+            Code.NO_HEARTBEAT, "no heartbeats",
         )  # fmt: skip
     came = f"heartbeats of {listed(sorted(heard))} received by {reception.unicast}"
     if reception.stream.mode == "unicast":
@@ -160,10 +166,11 @@ def _by_unicast(evidence: Evidence, reception: Reception, name: str) -> Iterator
         name, "note", "here",
         f"multicast of {listed(sorted(heard - reception.multicast))} does not reach this machine; "
         f"{came}",
-        "Listeners here follow by unicast. Each such listener adds load to the voters' machines. "
-        'If this network has no multicast, write mode = "unicast" in [stream]. Otherwise, check '
-        "interface and ttl there, and that the switches forward the group.",
-        "no_multicast",
+        evidence.known_causes.of_missing_stream()
+        or "Listeners here follow by unicast. Each such listener adds load to the voters' "
+        'machines. If this network has no multicast, write mode = "unicast" in [stream]. '
+        "Otherwise, check interface and ttl there, and that the switches forward the group.",
+        Code.NO_MULTICAST,
     )  # fmt: skip
 
 
@@ -186,8 +193,9 @@ def repair(evidence: Evidence) -> Iterator[Finding]:
         return
     direct = [each for each in evidence.view.listeners.values() if each.direct]
     if here.trouble:
+        advice = evidence.known_causes.of_missing_stream()
         yield Finding(
-            name, "bad", "here", "the group cannot be joined", "", "no_stream", "no stream"
+            name, "bad", "here", "the group cannot be joined", advice, Code.NO_STREAM, "no stream"
         )
         return
     if here.looped is False:
@@ -196,7 +204,7 @@ def repair(evidence: Evidence) -> Iterator[Finding]:
             f"a test datagram to {stream.group} did not come back",
             f"The interface ({stream.interface}) may be down or unable to multicast, or a firewall "
             "may drop datagrams to the group.",
-            "cannot_multicast", "cannot multicast",
+            Code.CANNOT_MULTICAST, "cannot multicast",
         )  # fmt: skip
         return
     own = "a test datagram came back" if here.looped else "not tested"
@@ -224,7 +232,7 @@ def turned_away(evidence: Evidence) -> Iterator[Finding]:
             f"has an archive that turns away {plural(overflow.turned_away, 'listener')} without a "
             "relay. They only poll, and `trex listeners` does not show them",
             f"{cure} Or let the listeners reach each other on all TCP ports, so that they relay.",
-            "listeners_turned_away", "turns listeners away",
+            Code.LISTENERS_TURNED_AWAY, "turns listeners away",
         )  # fmt: skip
 
 
@@ -237,7 +245,7 @@ def _on_doubt(view: Heard, late: Sequence[int]) -> Finding:
             "The voter that feeds this stream may be cut off from the others. If this lasts, "
             "check that the voters reach each other's archive_port. `trex status` asks them "
             "directly.",
-            "in_doubt",
+            Code.IN_DOUBT,
         )  # fmt: skip
     advice = (
         "The other voters' heartbeats will show within two seconds whether this is a real failure."
@@ -246,9 +254,9 @@ def _on_doubt(view: Heard, late: Sequence[int]) -> Finding:
         words = (
             f"the stream is back after a gap, but has carried no heartbeat from {listed(late)} yet"
         )
-        return Finding("multicast stream", "note", "here", words, advice, "in_doubt")
+        return Finding("multicast stream", "note", "here", words, advice, Code.IN_DOUBT)
     words = f"the heartbeats of {listed(late)} have stopped, or this machine's stream has a gap"
-    return Finding("multicast stream", "bad", "here", words, advice, "in_doubt")
+    return Finding("multicast stream", "bad", "here", words, advice, Code.IN_DOUBT)
 
 
 def freshness(evidence: Evidence) -> Iterator[Finding]:
@@ -257,7 +265,7 @@ def freshness(evidence: Evidence) -> Iterator[Finding]:
     newest_ms = last_heard_ms(view)
     if view.trouble:
         yield Finding(
-            "multicast stream", "bad", "here", view.trouble, "What is shown may be old.", "feed"
+            "multicast stream", "bad", "here", view.trouble, "What is shown may be old.", Code.FEED
         )
     silent_ms = view.now_ms - (view.since_ms if newest_ms is None else newest_ms)
     is_explained = evidence.statuses or (evidence.reception and not evidence.heard)  # by `arrival`
@@ -268,7 +276,7 @@ def freshness(evidence: Evidence) -> Iterator[Finding]:
             "heartbeats of the voters",
             "This takes about a second. If it goes on, this machine is too slow to judge the "
             "voters: check its load.",
-            "paused",
+            Code.PAUSED,
         )  # fmt: skip
     elif silent_ms > HERE_SILENT_MS and not is_explained:
         yield Finding(
@@ -278,7 +286,7 @@ def freshness(evidence: Evidence) -> Iterator[Finding]:
             "Ask the voters themselves: `trex status`. If they answer, the stream does not reach "
             "this machine, and `trex doctor` says what to check. If they do not, start them. "
             "After a restore, start trex-dash again with the new cluster file.",
-            "cut_off", "disconnected from the voters",
+            Code.CUT_OFF, "disconnected from the voters",
         )  # fmt: skip
     elif silent_ms <= HERE_SILENT_MS and (late := in_doubt(view)):
         yield _on_doubt(view, late)
@@ -289,13 +297,14 @@ def freshness(evidence: Evidence) -> Iterator[Finding]:
             yield Finding(
                 "this machine", "warn", "here",
                 f"the listener of this dashboard is {fmt.plural(lag, 'slot')} behind",
-                "The members, rings and SQL results shown here are that far behind. The "
+                evidence.known_causes.of_lagging_listener()
+                or "The members, rings and SQL results shown here are that far behind. The "
                 "information about the voters is current.",
-                "here_behind", "the listener of this dashboard is behind",
+                Code.HERE_BEHIND, "the listener of this dashboard is behind",
             )  # fmt: skip
         elif not own.ready:
             yield Finding(
                 "this machine", "note", "here",
                 "the listener of this dashboard has not caught up yet",
-                "", "here_starting",
+                "", Code.HERE_STARTING,
             )  # fmt: skip

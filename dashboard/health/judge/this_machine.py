@@ -10,22 +10,24 @@ from typing import Final
 
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import age, count, plural, size
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
+from trex_paxos.dashboard.health.evidence.known_causes import CLOCK_APART_MS
 from trex_paxos.dashboard.health.finding import HERE, Finding, unchecked, well
 
 FILES_MIN: Final = 1_024
 """The lowest acceptable limit on the open files of a process."""
 NEIGHBOURS_FULL: Final = 0.8
 """A table of neighbours is nearly full from this share of its limit on."""
-CLOCK_APART_MS: Final = 1_000
-"""Wall clocks that differ by more than this get a note.
-
-Consensus does not use wall clocks, but certificates do, and a difference makes logs hard to read.
-"""
 BY_TIME_LIMIT: Final = (
-    "voter_silent", "voter_unreachable", "no_voter", "archive_silent", "no_heartbeat", "no_stream",
-    "cut_off",
-)  # fmt: skip
+    Code.VOTER_SILENT,
+    Code.VOTER_UNREACHABLE,
+    Code.NO_VOTER,
+    Code.ARCHIVE_SILENT,
+    Code.NO_HEARTBEAT,
+    Code.NO_STREAM,
+    Code.CUT_OFF,
+)
 """The codes of findings that rest on something not arriving in time."""
 
 
@@ -42,7 +44,7 @@ def buffers(evidence: Evidence) -> Iterator[Finding]:
             f"{size(here.buffer_bytes)}",
             f"Run `sysctl -w net.core.rmem_max={here.buffer_wanted}`. With a larger buffer, a "
             "listener loses fewer packets when it pauses.",
-            "small_buffer",
+            Code.SMALL_BUFFER,
         )  # fmt: skip
     else:
         yield well("receive buffer", "here", f"the kernel allows {size(here.buffer_bytes)}")
@@ -63,7 +65,7 @@ def neighbours(evidence: Evidence) -> Iterator[Finding]:
             f"Run `sysctl -w {setting}2={limit // 2} {setting}3={limit}`, on the host if this is "
             "a container. Put both settings into a file in /etc/sysctl.d, so that they survive a "
             "reboot.",
-            "many_neighbours", "table of neighbours nearly full",
+            Code.MANY_NEIGHBOURS, "table of neighbours nearly full",
         )  # fmt: skip
 
 
@@ -77,7 +79,7 @@ def process(evidence: Evidence) -> Iterator[Finding]:
             f"a process here may open {count(here.files_max)} files",
             "A voter needs an open file for each client connection. Raise the limit: "
             f"`ulimit -n {FILES_MIN}`.",
-            "few_files",
+            Code.FEW_FILES,
         )  # fmt: skip
     running = "; python -O: assertions are off, checks of data are not" if here.optimized else ""
     files = f"{count(here.files_max)} files may be open" if here.files_max else "not looked at"
@@ -92,7 +94,7 @@ def pauses(evidence: Evidence) -> Iterator[Finding]:
             f"this command was paused or short of processor time for {age(evidence.paused_ms)}, "
             "so what it shows may be that old",
             "Check the load of this machine.",
-            "tool_slow",
+            Code.TOOL_SLOW,
         )  # fmt: skip
 
 
@@ -110,7 +112,7 @@ def without_doubtful(evidence: Evidence, found: list[Finding]) -> list[Finding]:
         "this machine", "warn", "here",
         "this command ran too slowly to judge the voters that it has not heard from",
         "Run it again, or on another machine.",
-        "too_slow", "too slow to judge",
+        Code.TOO_SLOW, "too slow to judge",
     )  # fmt: skip
     return [too_slow, *kept]
 
@@ -118,7 +120,7 @@ def without_doubtful(evidence: Evidence, found: list[Finding]) -> list[Finding]:
 def host_names(evidence: Evidence) -> Iterator[Finding]:
     """Name the voters of this machine that others cannot reach."""
     for voter, why in evidence.here.unreachable.items() if evidence.here else ():
-        yield Finding("voters", "warn", f"voter {voter}", why, "", "on_loopback", "on loopback")
+        yield Finding("voters", "warn", f"voter {voter}", why, "", Code.ON_LOOPBACK, "on loopback")
 
 
 def clocks(evidence: Evidence) -> Iterator[Finding]:
@@ -129,7 +131,7 @@ def clocks(evidence: Evidence) -> Iterator[Finding]:
             "the clock of this machine is not synchronised, according to the kernel",
             "Run chrony, ntpd or systemd-timesyncd. A virtual machine may get its time from its "
             "host.",
-            "clock_unsynchronised",
+            Code.CLOCK_UNSYNCHRONISED,
         )  # fmt: skip
     offsets = evidence.offsets_ms
     if not offsets:
@@ -156,7 +158,7 @@ def _apart_clocks(offsets_ms: Mapping[int, int]) -> Iterator[Finding]:
             "clock", "note", HERE, f"the clock here is {_apart(-usual_ms)} the voters'",
             "Synchronise the clock that is wrong. Times in logs and tables differ, and a machine "
             "rejects certificates that are not valid by its own clock.",
-            "clock",
+            Code.CLOCK,
         )  # fmt: skip
     for voter, offset_ms in sorted(offsets_ms.items()):
         if abs(offset_ms - usual_ms) > CLOCK_APART_MS:
@@ -169,7 +171,7 @@ def _apart_clocks(offsets_ms: Mapping[int, int]) -> Iterator[Finding]:
             "clock", "note", f"voter {voter}", f"has a clock that is {apart}",
             "Synchronise its clock. The commands that it proposes get wrong timestamps "
             "(commits.time), and it rejects certificates that are not valid by that clock.",
-            "clock",
+            Code.CLOCK,
         )  # fmt: skip
 
 

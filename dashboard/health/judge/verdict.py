@@ -11,20 +11,21 @@ from typing import Final
 import msgspec
 
 from trex_paxos.dashboard.fmt import plural
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.majority import Health, listed
 from trex_paxos.dashboard.health.finding import Finding, Level
 from trex_paxos.dashboard.health.judge import members
 
-WRITES_FAIL: Final = ("no_leader", "no_quorum", "quorum_late")
+WRITES_FAIL: Final = (Code.NO_LEADER, Code.NO_QUORUM, Code.QUORUM_LATE)
 _IMPLIED: Final = (
-    "no_reserve",
-    "writes_unknown",
-    "writes_wait",
-    "leader_unknown",
-    "none_electable",
+    Code.NO_RESERVE,
+    Code.WRITES_UNKNOWN,
+    Code.WRITES_WAIT,
+    Code.LEADER_UNKNOWN,
+    Code.NONE_ELECTABLE,
 )
 """The codes of findings that only repeat the verdict, under a heading of the doctor."""
-_WHY_UNKNOWN: Final = ("cut_off", "in_doubt", "paused", "too_slow")
+_WHY_UNKNOWN: Final = (Code.CUT_OFF, Code.IN_DOUBT, Code.PAUSED, Code.TOO_SLOW)
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -43,7 +44,9 @@ class Verdict(msgspec.Struct, frozen=True):
 def noteworthy(found: Iterable[Finding]) -> tuple[Finding, ...]:
     """``found`` without the lines that only complete the doctor's checklist."""
     return tuple(
-        each for each in found if each.level != "ok" and each.code not in ("unchecked", *_IMPLIED)
+        each
+        for each in found
+        if each.level != "ok" and each.code not in (Code.UNCHECKED, *_IMPLIED)
     )
 
 
@@ -55,12 +58,12 @@ def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
     ours = [
         each
         for each in wrong
-        if each.subject.split()[0] in ("cluster", "voter") and each.code != "certificate_ends"
+        if each.subject.split()[0] in ("cluster", "voter") and each.code != Code.CERTIFICATE_ENDS
         if each.check != "listeners"
     ]
-    ours += [each for each in wrong if each.code == "feed"]
+    ours += [each for each in wrong if each.code == Code.FEED]
     # An upgrade or a start is no fault, but nobody knows yet whether it will succeed.
-    pending = [each for each in found if each.code in ("versions", members.STARTING)]
+    pending = [each for each in found if each.code in (Code.VERSIONS, Code.MEMBERS_STARTING)]
     state = judged.state
     if state == "unknown":
         here = [each for each in found if each.code in _WHY_UNKNOWN]
@@ -69,10 +72,10 @@ def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
         return Verdict(here[0].level if here else "note", state, f"unknown: {text}", 0, 0)
     if state in ("no leader", "no quorum", "disks stalled"):
         first = [each for each in ours if each.code in WRITES_FAIL]
-        text = "; ".join(each.short for each in first if each.code == "no_leader")
-        said, effect = {"stuck"}, "Nothing is lost"
+        text = "; ".join(each.short for each in first if each.code == Code.NO_LEADER)
+        said, effect = {Code.STUCK}, "Nothing is lost"
         if state == "disks stalled":  # its reason names the voters
-            said, effect = {"stuck", "disk_stalled"}, "Writes wait, and nothing is lost"
+            said, effect = {Code.STUCK, Code.DISK_STALLED}, "Writes wait, and nothing is lost"
         elif judged.is_majority_lost:
             effect = "Recovery is needed"
         elif judged.has_new_disks and not judged.has_majority:
@@ -80,7 +83,7 @@ def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
         more = _in_short(each for each in ours if each not in first and each.code not in said)
         text = f"{text or f'{state}: {judged.why}'}. {effect}{more}"
         return Verdict("bad", state, text, judged.leader, 0)
-    rings = [each for each in wrong if each.code in ("ring", *members.CODES.values())]
+    rings = [each for each in wrong if each.code in (Code.RING, *members.CODES.values())]
     stopped = [each for each in rings if each.level == "bad"]
     has_reserve = judged.can_lose > 0 or len(judged.voters) == 1
     leads = _who_leads(judged)

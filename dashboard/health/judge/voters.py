@@ -4,17 +4,18 @@ keeps up with the log.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Final
 
 from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS
-from trex_paxos.core.request_errors import Unavailable
-from trex_paxos.core.wire.messages import Eras, Status
+from trex_paxos.core.wire.messages import Eras
 from trex_paxos.dashboard.fmt import age, count, plural
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.evidence import Evidence, Reply
 from trex_paxos.dashboard.health.evidence.heard import Heard, awaited_ms, silent_after_ms
 from trex_paxos.dashboard.health.evidence.heartbeats import is_waking
+from trex_paxos.dashboard.health.evidence.known_causes import eras_of
 from trex_paxos.dashboard.health.evidence.majority import (
     FULL_LINK_ADVICE,
     RENEW,
@@ -35,20 +36,20 @@ START: Final = (
     "with {}, or with its systemd unit. If it runs, check its host and listen_host, and the "
     "network."
 )
-_LEVELS_OF: Final[dict[str, Level]] = {
-    "disk_full": "bad",
-    "disk_stalled": "bad",
-    "rolled_back": "bad",
-    "certificate_ended": "bad",
-    "voter_starting": "note",
+_LEVELS_OF: Final[dict[Code, Level]] = {
+    Code.DISK_FULL: "bad",
+    Code.DISK_STALLED: "bad",
+    Code.ROLLED_BACK: "bad",
+    Code.CERTIFICATE_ENDED: "bad",
+    Code.VOTER_STARTING: "note",
 }
 """The severity of a voter's problem, by the problem's code. The default is a warning."""
 _CHECKS_OF: Final = {
-    "voter_behind": "lag of voters",
-    "disk_full": "disk room",
-    "disk_stalled": "disk speed",
-    "certificate_ended": "certificates",
-    "certificate_revoked": "certificates",
+    Code.VOTER_BEHIND: "lag of voters",
+    Code.DISK_FULL: "disk room",
+    Code.DISK_STALLED: "disk speed",
+    Code.CERTIFICATE_ENDED: "certificates",
+    Code.CERTIFICATE_REVOKED: "certificates",
 }
 """The heading under which ``trex doctor`` lists a voter's problem, by the problem's code. The
 default is "voters"."""
@@ -63,6 +64,7 @@ def answers(evidence: Evidence) -> Iterator[Finding]:
     for reply in evidence.replies:
         where = reply.address
         subject = f"voter {reply.voter}"
+        clue = evidence.known_causes.clue_to_silence(reply.voter)
         if reply.status is not None:
             if reply.took_ms > TCP_MS_MAX and not reply.status.relayed_by:  # it waited first
                 yield Finding(
@@ -70,18 +72,18 @@ def answers(evidence: Evidence) -> Iterator[Finding]:
                     f"it takes {age(reply.took_ms)} to answer at {where}",
                     "The voter may be overloaded, or its link may be full or slow. Check its load "
                     f"and its traffic. {FULL_LINK_ADVICE}",
-                    "voter_slow", "slow to answer",
+                    Code.VOTER_SLOW, "slow to answer",
                 )  # fmt: skip
         elif reply.voter in heard:
-            code, short = "voter_unreachable", "does not answer"
+            code, short = Code.VOTER_UNREACHABLE, "does not answer"
             if evidence.health.voter(reply.voter).is_silent:
-                code, short = "voter_silent", "silent"
+                code, short = Code.VOTER_SILENT, "silent"
             yield Finding(
                 "voters", "warn", subject,
                 f"it sends heartbeats, but does not answer at {where}: {reply.why}"
                 if reply.voter in evidence.heard_now
                 else f"it stopped a moment ago, and does not answer at {where}: {reply.why}",
-                _open(evidence, reply),
+                clue + _open(evidence, reply),
                 code, short,
             )  # fmt: skip
         else:
@@ -89,8 +91,8 @@ def answers(evidence: Evidence) -> Iterator[Finding]:
                 "voters", "warn", subject,
                 f"it does not answer at {where} ({reply.why})"
                 + ("" if is_deaf else " and sends no heartbeats"),
-                _start(evidence, reply),
-                "voter_silent", "silent",
+                clue + _start(evidence, reply),
+                Code.VOTER_SILENT, "silent",
             )  # fmt: skip
     answered = evidence.statuses
     if len(answered) == len(evidence.replies):
@@ -109,7 +111,7 @@ def answers(evidence: Evidence) -> Iterator[Finding]:
             advice = "A connection was accepted but then failed. See the advice for each voter."
         yield Finding(
             "voters", "bad", "cluster", "no voter answers, and none sends heartbeats", advice,
-            "no_voter", "no voter answers",
+            Code.NO_VOTER, "no voter answers",
         )  # fmt: skip
 
 
@@ -142,12 +144,29 @@ def causes(evidence: Evidence) -> Iterator[Finding]:
     for voter in judged.voters:
         name = f"voter {voter.voter}"
         for cause in voter.causes:
-            if cause.code == "voter_silent" and (is_waking(view) or _is_new(view, voter.voter)):
+            if cause.code == Code.VOTER_SILENT and (is_waking(view) or _is_new(view, voter.voter)):
                 continue
             level = _LEVELS_OF.get(cause.code, "warn")
             advice = f"{cause.advice} {left}" if left and level != "note" else cause.advice
+            advice = _by_known_cause(evidence, voter.voter, cause.code, advice)
             check = _CHECKS_OF.get(cause.code, "voters")
             yield Finding(check, level, name, cause.words, advice, cause.code, cause.short)
+
+
+def _by_known_cause(evidence: Evidence, voter: int, code: Code, usual: str) -> str:
+    """The advice for a voter's problem: the ``usual`` one, unless the evidence shows the cause."""
+    known = evidence.known_causes
+    match code:
+        case Code.VOTER_MISSED | Code.VOTER_ALONE | Code.ONE_WAY | Code.VOTER_ISOLATED:
+            return known.of_cut_link(voter) or usual
+        case Code.VOTER_SILENT if voter in evidence.statuses:
+            return known.of_missing_heartbeats(voter) or usual
+        case Code.VOTER_SILENT:
+            return known.clue_to_silence(voter) + usual
+        case Code.CERTIFICATE_ENDED:
+            return known.clue_to_expiry(voter) + usual
+        case _:
+            return usual
 
 
 def _is_new(view: Heard, voter_id: int) -> bool:
@@ -173,22 +192,14 @@ def _what_is_left(judged: Health) -> str:
 def links(evidence: Evidence) -> Iterator[Finding]:
     """Name the followers that cannot reach each other."""
     for cut in evidence.health.cuts:
-        yield Finding("voters", "warn", "cluster", cut, REPAIR_CUT, "link_cut")
+        advice = evidence.known_causes.of_cut_link() or REPAIR_CUT
+        yield Finding("voters", "warn", "cluster", cut, advice, Code.LINK_CUT)
 
 
 def change(evidence: Evidence) -> Iterator[Finding]:
     """Note a change of voters that is under way."""
     for words in coming(eras_of(evidence.statuses)):
-        yield Finding("voters", "note", "cluster", words, "", "voters_change")
-
-
-def eras_of(found: Mapping[int, Status] | Mapping[int, Status | Unavailable]) -> Eras | None:
-    """The voter sets that the most up-to-date voter reports.
-
-    None if no voter reports any.
-    """
-    known = [each for each in found.values() if isinstance(each, Status) and each.eras is not None]
-    return max(known, key=lambda each: each.fixed).eras if known else None
+        yield Finding("voters", "note", "cluster", words, "", Code.VOTERS_CHANGE)
 
 
 def coming(eras: Eras | None) -> Iterator[str]:
@@ -205,7 +216,7 @@ def machines(evidence: Evidence) -> Iterator[Finding]:
         if (its := status.machine) not in ("", name):
             words = f"runs {in_words(its)} instead"
             advice = f"Restart it with {how_to_start(name, voter)}."
-            yield Finding("voters", "note", f"voter {voter}", words, advice, "other_machine")
+            yield Finding("voters", "note", f"voter {voter}", words, advice, Code.OTHER_MACHINE)
 
 
 def archives(evidence: Evidence) -> Iterator[Finding]:
@@ -221,9 +232,10 @@ def archives(evidence: Evidence) -> Iterator[Finding]:
             yield Finding(
                 "archives", "warn", f"voter {reply.voter}",
                 f"its archive does not answer {reply.archive}",
-                "Voters and listeners that are behind download missing slots from this port. Any "
-                f"voter's archive will do. {ARCHIVE_CAUSES}",
-                "archive_silent", "archive does not answer",
+                evidence.known_causes.of_unverified_data(reply.voter)
+                or "Voters and listeners that are behind download missing slots from this port. "
+                f"Any voter's archive will do. {ARCHIVE_CAUSES}",
+                Code.ARCHIVE_SILENT, "archive does not answer",
             )  # fmt: skip
     answered = sum(not each.archive for each in evidence.replies if each.status is not None)
     if answered:
@@ -245,7 +257,7 @@ def lag(evidence: Evidence) -> Iterator[Finding]:
                 "lag of voters", "warn", f"voter {voter}",
                 f"has applied {count(each.applied)} of {count(each.fixed)} committed slots",
                 "It may be overloaded, or some commands may be slow. Check its load and its log.",
-                "applies_slowly", "applies too slowly",
+                Code.APPLIES_SLOWLY, "applies too slowly",
             )  # fmt: skip
     worst = newest - min(each.fixed for each in known.values())
     yield well(
@@ -270,14 +282,14 @@ def relays(evidence: Evidence) -> Iterator[Finding]:
             yield Finding(
                 "voters", "warn", subject,
                 f"is reached from this machine only through voter {status.relayed_by}",
-                f"{advice} from here.", "voter_relayed", "reached through another",
+                f"{advice} from here.", Code.VOTER_RELAYED, "reached through another",
             )  # fmt: skip
         if status.relayed_clients:
             yield Finding(
                 "voters", "warn", subject,
                 f"is reached by {plural(status.relayed_clients, 'client')} only through other "
                 "voters",
-                f"{advice} from the clients' machines.", "clients_relayed", "relayed clients",
+                f"{advice} from the clients' machines.", Code.CLIENTS_RELAYED, "relayed clients",
             )  # fmt: skip
 
 
@@ -288,7 +300,7 @@ def leases(evidence: Evidence) -> Iterator[Finding]:
             words = f"{alarms.LATE_LEASE_WORDS} ({count(status.late_leases)} in the last 5 minutes)"
             advice = alarms.LATE_LEASE_ADVICE
             yield Finding(
-                "leases", "warn", f"voter {voter}", words, advice, "leases_late", "late leases"
+                "leases", "warn", f"voter {voter}", words, advice, Code.LEASES_LATE, "late leases"
             )
 
 
@@ -303,7 +315,7 @@ def crowds(evidence: Evidence) -> Iterator[Finding]:
                 "or lock may end up to 60 s late",
                 "This is normal after a network outage, and clears automatically. If it recurs, "
                 "check the leader's CPU load and the clients' network, or use longer leases.",
-                "holders_late", "late holders",
+                Code.HOLDERS_LATE, "late holders",
             )  # fmt: skip
         if not status.is_crowded:
             continue
@@ -315,7 +327,7 @@ def crowds(evidence: Evidence) -> Iterator[Finding]:
             "This is normal after a restart or a network outage. Do not stop any voter until it "
             "is over. If it lasts, see who connects to its client_port: run `ss -tn` on its "
             "machine.",
-            "voter_crowded", "clients connecting",
+            Code.VOTER_CROWDED, "clients connecting",
         )  # fmt: skip
 
 
@@ -325,5 +337,5 @@ def load(evidence: Evidence) -> Iterator[Finding]:
         if found := status.overload:
             words, advice = alarms.overload_words(found), alarms.overload_advice(found)
             yield Finding(
-                "load", "warn", f"voter {voter}", words, advice, "voter_overloaded", "overloaded"
+                "load", "warn", f"voter {voter}", words, advice, Code.VOTER_OVERLOADED, "overloaded"
             )

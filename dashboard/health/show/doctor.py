@@ -10,6 +10,7 @@ import msgspec
 
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import plural
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
 from trex_paxos.dashboard.health.evidence.majority import Health
 from trex_paxos.dashboard.health.finding import LEVELS, SIGNS, Finding, Level, well
@@ -71,8 +72,8 @@ def no_cluster(words: str, check: str = "cluster file") -> Diagnosis:
     verdict = f"nothing can be checked: see {check}"
     return Diagnosis(
         (
-            Finding(check, "bad", "here", words, "", "unreadable"),
-            Finding("verdict", "bad", "here", verdict, "", "verdict"),
+            Finding(check, "bad", "here", words, "", Code.UNREADABLE),
+            Finding("verdict", "bad", "here", verdict, "", Code.VERDICT),
         ),
         WRONG,
     )
@@ -93,7 +94,7 @@ def _verdict(judged: Health, found: list[Finding], checks: list[Finding]) -> tup
     code = NO_LEADER
     if judged.leader:
         code = WRONG if level in ("warn", "bad") else ALL_WELL
-    return Finding("verdict", level, "cluster", words, judged.advice, "verdict"), code
+    return Finding("verdict", level, "cluster", words, judged.advice, Code.VERDICT), code
 
 
 _STYLES: Final[Mapping[Level, str]] = {

@@ -9,6 +9,7 @@ import msgspec
 from trex_paxos.core.machine import METADATA
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard.fmt import age, plain, size
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
 from trex_paxos.dashboard.health.evidence.majority import LEARNER, Cause
 from trex_paxos.dashboard.health.finding import Finding
@@ -42,7 +43,7 @@ def status_rows(evidence: Evidence) -> list[dict[str, object]]:
             "problem": ", ".join(cause.short for cause in problems[voter]) or None,
             "address": reply.address,
         }
-        learns = any(cause.code == "voter_learns" for cause in each.causes)
+        learns = any(cause.code == Code.VOTER_LEARNS for cause in each.causes)
         if isinstance(status, Status):
             row |= {
                 "role": LEARNER if learns else status.role,

@@ -15,12 +15,12 @@ from trex_paxos.dashboard.fmt import age
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
 from trex_paxos.dashboard.health.evidence.heard import LogLine
 from trex_paxos.dashboard.health.evidence.heartbeats import heard_now
+from trex_paxos.dashboard.health.evidence.known_causes import CLOCK_APART_MS
 from trex_paxos.dashboard.health.evidence.majority import Health
 from trex_paxos.dashboard.health.evidence.ring_counts import Kind
 from trex_paxos.dashboard.health.finding import Finding
 from trex_paxos.dashboard.health.judge.ring_causes import condensed
 from trex_paxos.dashboard.health.judge.rules import apply_rules
-from trex_paxos.dashboard.health.judge.this_machine import CLOCK_APART_MS
 from trex_paxos.dashboard.health.judge.verdict import Verdict, noteworthy, sum_up
 from trex_paxos.dashboard.tui.state.lost_members import lost_members
 from trex_paxos.dashboard.tui.state.view import View

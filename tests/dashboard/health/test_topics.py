@@ -24,6 +24,7 @@ from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.core.wire.messages import Ballot, ListenerReport, Overflow
 from trex_paxos.dashboard.health.evidence.evidence import Place, Reply
 from trex_paxos.dashboard.health.evidence.heard import Opened, Span
+from trex_paxos.dashboard.health.evidence.known_causes import CLOCK_APART_MS
 from trex_paxos.dashboard.health.evidence.majority import RENEW
 from trex_paxos.dashboard.health.judge import feature_levels
 from trex_paxos.dashboard.health.judge.certificates import own_ends
@@ -35,7 +36,6 @@ from trex_paxos.dashboard.health.judge.disks import (
 )
 from trex_paxos.dashboard.health.judge.leadership import ELECTIONS_MS, LEADERS_OFTEN
 from trex_paxos.dashboard.health.judge.replicas import QUOTA_PERCENT, quotas
-from trex_paxos.dashboard.health.judge.this_machine import CLOCK_APART_MS
 from trex_paxos.dashboard.health.judge.verdict import noteworthy
 from trex_paxos.dashboard.health.show import doctor, status_report
 from trex_paxos.dashboard.health.show.doctor import ALL_WELL, WRONG

@@ -7,13 +7,13 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from trex_paxos.dashboard.fmt import age, count, one_line, plural
+from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
 from trex_paxos.dashboard.health.finding import NAMES_SHOWN, Finding, Level, unchecked, well
 from trex_paxos.partitions.core.view import GroupInfo, PartitionInfo, WorkerInfo
 from trex_paxos.partitions.health import group_advice
 
 CHECK: Final = "partitions"
-CODE: Final = "group"
 HANDOVER_MS: Final = 5_000
 """A partition that has been unowned for less than this is probably moving to the next worker."""
 
@@ -122,7 +122,7 @@ def _failing(group: GroupInfo, workers: Sequence[WorkerInfo]) -> Finding:
 
 
 def _finding(group: GroupInfo, level: Level, words: str, advice: str, short: str = "") -> Finding:
-    return Finding(CHECK, level, f"group {group.name}", words, advice, CODE, short)
+    return Finding(CHECK, level, f"group {group.name}", words, advice, Code.GROUP, short)
 
 
 def _show(group: GroupInfo) -> str:
