@@ -26,17 +26,14 @@ VERSIONS = {
     "0.12.0": "13379e3",
     "0.13.0": "cc30cd4",
 }
-"""The commit of each later release, the oldest first. A new line extends the tests of upgrades."""
+"""The commit of each later release, the oldest first. A new line extends the tests of upgrades.
+0.2.0 knows feature levels up to 6, 0.3.0 up to 7, 0.4.0 up to 8, and all later ones up to 9."""
 _COMMITS = (FIRST, SECOND, *VERSIONS.values())
 RELEASES = _COMMITS[:-1]
 """The releases before the last one."""
 LAST = _COMMITS[-1]
 """The last release."""
-THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH, TENTH, ELEVENTH, TWELFTH = _COMMITS[2:12]
-"""THIRD is version 0.2.0, which knows feature levels up to 6. FOURTH is 0.3.0, which knows 7.
-FIFTH is 0.4.0, which knows 8. SIXTH is 0.5.0, which knows 9. SEVENTH is 0.6.0. EIGHTH is 0.7.0,
-the first with the agent and the engine. NINTH is 0.8.0. TENTH is 0.9.0. ELEVENTH is 0.10.0.
-TWELFTH is 0.11.0."""
+FOURTH = VERSIONS["0.3.0"]
 WITH_SERVICES = "f08f2ac"
 """A release that runs services, and knows feature levels up to 5."""
 

@@ -32,18 +32,18 @@ from benchmarks.engine import size, syncobj, voter
 from benchmarks.engine.group import Program
 from benchmarks.engine.speed import Figures, turn_of_arrivals, turn_of_library
 from benchmarks.engine.work import CALLERS
-from tests.releases import EIGHTH, ELEVENTH, NINTH, TENTH, check_out
+from tests.releases import VERSIONS, check_out
 
 ENGINES = ("engine", "default", "0.7.0")
 SYSTEMS = (*ENGINES, "pysyncobj")
 """What runs unless ``--only`` is given."""
 RELEASES = {
-    "0.7.0": EIGHTH,
-    "0.8.0": NINTH,
-    "0.8.0-blocking": NINTH,
-    "0.9.0": TENTH,
-    "0.9.0-blocking": TENTH,
-    "0.10.0": ELEVENTH,
+    "0.7.0": VERSIONS["0.7.0"],
+    "0.8.0": VERSIONS["0.8.0"],
+    "0.8.0-blocking": VERSIONS["0.8.0"],
+    "0.9.0": VERSIONS["0.9.0"],
+    "0.9.0-blocking": VERSIONS["0.9.0"],
+    "0.10.0": VERSIONS["0.10.0"],
 }
 BEFORE = {
     "default": "0.9.0",

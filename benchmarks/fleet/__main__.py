@@ -29,7 +29,8 @@ from benchmarks.fleet.rest import at_rest
 from benchmarks.fleet.router import Router
 from benchmarks.fleet.server_days import SERVER_DAYS
 from benchmarks.fleet.servers import Site
-from tests.releases import ROOT, SEVENTH, check_out, environment_of
+from tests import releases
+from tests.releases import ROOT, check_out, environment_of
 from trex_paxos.listeners import BlockingListener
 
 RELEASED: Final = "0.6.0"
@@ -71,7 +72,9 @@ def measure(version: str, checkout: Path, days: list[str]) -> None:
 def measure_apart(version: str, days: list[str], logs: Path | None) -> int:
     """Run ``measure`` in new namespaces, with the code of ``version``. Returns the exit code."""
     with TemporaryDirectory() as temporary:
-        checkout = check_out(SEVENTH, Path(temporary, "code")) if version == RELEASED else ROOT
+        checkout = ROOT
+        if version == RELEASED:
+            checkout = check_out(releases.VERSIONS[RELEASED], Path(temporary, "code"))
         environment = os.environ | {
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "PYTHONPATH": f"{environment_of(checkout)['PYTHONPATH']}:{ROOT}",

@@ -13,7 +13,7 @@ from tests.listeners.backbone import DEADLINE_S, backbone, cluster, following
 from tests.listeners.held_builds import HeldBuilds
 from tests.listeners.test_memory_reads import commit
 from tests.listeners.workload import engine, put
-from tests.releases import TWELFTH, check_out, environment_of
+from tests.releases import VERSIONS, check_out, environment_of
 from tests.waiting import until_async
 from tests.work import Work
 from trex_paxos.core.metadata.commands import (
@@ -196,7 +196,7 @@ def test_every_key_has_the_owners_and_picks_of_0_11_0(tmp_path):
         command = sys.executable, "-P", ring_history.__file__, "20"
         return json.loads(subprocess.check_output(command, env=os.environ | environment))
 
-    old_file, *old = answers(environment_of(check_out(TWELFTH, tmp_path)))
+    old_file, *old = answers(environment_of(check_out(VERSIONS["0.11.0"], tmp_path)))
     new_file, *new = answers({})
     assert old_file.startswith(str(tmp_path)) and not new_file.startswith(str(tmp_path))
     assert [seed for seed, each in enumerate(new) if each != old[seed]] == []

@@ -1314,7 +1314,6 @@ class _Turn:
             message.last_accepted,
             message.has_room,
             self.state.tick,
-            message.knows_eras,
             bool(message.is_stalled),
         )
         others = (a for a in role.acks if a.voter != sender)

@@ -152,7 +152,6 @@ class Ack(msgspec.Struct, frozen=True, gc=False):
     last_accepted: int
     has_room: bool
     tick: int
-    knows_eras: bool = False
     is_stalled: bool = False
 
     @property

@@ -152,8 +152,8 @@ def _known(view: Heard, leader: VoterView | None, voter: VoterView, digest: Vote
 def _waits(voter: VoterView, digest: VoterDigest) -> Waits:
     """How long the commits, disk syncs and votes of ``voter`` have been pending.
 
-    A voter of an older version does not report these times, but the heartbeats show for how long
-    that voter has committed nothing.
+    If the voter reports no pending commit, the heartbeats may still show for how long it has
+    committed nothing.
     """
     if digest.waits.commit_ms or voter.stuck_ms is None or voter.heard_ms is None:
         return digest.waits

@@ -81,7 +81,7 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
     - ``certificate_left_s``: None if unknown.
     - ``revoked``: the voter's certificate is known to be revoked.
     - ``learns``: the voter runs, but on a disk that has no vote.
-    - ``knows_eras``: the voter's version supports replacing voters.
+    - ``knows_eras``: the voter knows the set of voters, which can then be changed.
     - ``differs``: the voter reports results or a state that differ from another voter's.
     - ``waits``: what the voter waits for.
     - ``others``: further causes that the caller has found.
@@ -154,7 +154,7 @@ class Health(msgspec.Struct, frozen=True):
     has_majority: bool = True
     """True if a majority runs and has free disk space. Otherwise no voter can be replaced."""
     knows_eras: bool = False
-    """True if the running version supports replacing voters."""
+    """True if some voter knows the set of voters, which can then be changed."""
     may_run: bool = False
     """True if a majority may be running, although too few voters answered this machine."""
     differs: bool = False

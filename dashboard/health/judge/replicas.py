@@ -158,7 +158,7 @@ def voter_alarms(evidence: Evidence) -> Iterator[Finding]:
             words = alarms.divergence_words(found)
             yield Finding("replicas", level, who, words, advice, code, short)
         if report.snapshot_error:
-            # Older voters send the text unsanitised.
+            # The text comes from the network.
             why = alarms.one_line(report.snapshot_error, WHY_BYTES_MAX)
             words = f"cannot write a snapshot: {why.rstrip('.')}"
             advice = alarms.SNAPSHOT_ADVICE.format(voter)

@@ -219,19 +219,18 @@ def turned_away(evidence: Evidence) -> Iterator[Finding]:
         overflow = status.overflow
         if not overflow.turned_away:
             continue
-        if overflow.followers < overflow.places:
-            cure = "Upgrade them: listeners of 0.10.0 and older cannot use an archive's overflow."
-        else:
+        cure = "Let"
+        if overflow.followers >= overflow.places:
             cure = (
                 f"The archive's overflow is full with {count(overflow.places)} listeners. Its "
                 "capacity is a quarter of the voter's limit on open files, up to 2,048: raise "
-                "that limit to 8,192 or more, and restart the voter."
+                "that limit to 8,192 or more, and restart the voter. Or let"
             )
         yield Finding(
             "archives", "warn", f"voter {voter}",
             f"has an archive that turns away {plural(overflow.turned_away, 'listener')} without a "
             "relay. They only poll, and `trex listeners` does not show them",
-            f"{cure} Or let the listeners reach each other on all TCP ports, so that they relay.",
+            f"{cure} the listeners reach each other on all TCP ports, so that they relay.",
             Code.LISTENERS_TURNED_AWAY, "turns listeners away",
         )  # fmt: skip
 

@@ -8,7 +8,7 @@ import random
 import subprocess
 import sys
 
-from tests.releases import FOURTH, SECOND, check_out, environment_of
+from tests.releases import SECOND, VERSIONS, check_out, environment_of
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.kv import commands as kv
 from trex_paxos.core.metadata.rings.specs import ALL_SETTINGS, PREFIX, key_of
@@ -115,7 +115,7 @@ def ring_log(level):
 
 
 def test_ring_settings_below_level_8_do_what_they_did(tmp_path):
-    release = check_out(FOURTH, tmp_path / "release")
+    release = check_out(VERSIONS["0.3.0"], tmp_path / "release")
     logs = [ring_log(level) for level in range(2, 8)]
     level, theirs = replayed(logs, tmp_path, environment_of(release))
     known, ours = replayed(logs, tmp_path, {"PYTHONPATH": os.pathsep.join(sys.path)})

@@ -1044,7 +1044,7 @@ def test_resignation():
     for is_stalled, until, handover, is_open in itertools.product(
         (False, True), (0, TICK, TICK + 1, TICK + 2), (None, (1, 120)), (False, True)
     ):
-        acks = (Ack(1, 7, 10, 12, True, 99, True, is_stalled), Ack(3, 7, 10, 10, True, 99))
+        acks = (Ack(1, 7, 10, 12, True, 99, is_stalled), Ack(3, 7, 10, 10, True, 99))
         flights, journal = ((flight(11, 11, 2),), IN_FLIGHT[:1]) if is_open else ((), ())
         role = leader(*flights, acks=acks, handover=handover, quorum_tick=99)
         before = state(("leader", role, {"leader": OWN, "resigned_until": until}, journal))

@@ -58,9 +58,7 @@ class Scene:
     def _ack(self, voter):
         tick = self.tick - CONFIG.election_ticks_min - (voter in self.down)
         fixed = self.fixed - (voter in self.behind)
-        return Ack(
-            voter, 1, fixed, fixed, voter not in self.full, tick, True, voter in self.stalled
-        )
+        return Ack(voter, 1, fixed, fixed, voter not in self.full, tick, voter in self.stalled)
 
 
 def disk(to):

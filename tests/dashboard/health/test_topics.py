@@ -171,7 +171,7 @@ def test_the_same_clocks_are_named(others_ms, third_ms, subjects):
 
 @pytest.mark.parametrize(
     ("voter", "listener", "state"),
-    [("1.0", "1.0", "healthy"), ("1.0", "0.9", "healthy"), ("0.9", "1.0", "degraded")],
+    [("1.0", "1.0", "healthy"), ("1.0", "1.1", "healthy"), ("1.1", "1.0", "degraded")],
 )
 def test_versions_of_voters_and_listeners_are_compared(voter, listener, state):
     report = ListenerReport("cache-1", 7, 900, 900, 900, 0, True, 0, 0, 0, 0, 50, listener)

@@ -148,4 +148,12 @@ MUTANTS = (
         "pass",
         _TESTS + "test_a_calm_day_has_no_polls_and_no_change_of_feed[0]",
     ),
+    one(
+        "heartbeat-without-age-confirms",
+        "a heartbeat without an age confirms nothing",
+        FRESHNESS,
+        "return NEVER if tip.digest.age_ms is None else",
+        "return 0 if tip.digest.age_ms is None else",
+        "core/stream/test_freshness.py::test_a_heartbeat_without_an_age_confirms_nothing[leader]",
+    ),
 )

@@ -12,7 +12,7 @@ import anyio
 import pytest
 
 from tests.e2e.harness import DEADLINE_S, trex
-from tests.releases import ROOT, THIRD, check_out, environment_of
+from tests.releases import ROOT, VERSIONS, check_out, environment_of
 from tests.service.local import Local
 from tests.service.objects.libraries import Everything
 from tests.service.oracle import seen
@@ -121,7 +121,7 @@ for seed in range(40):
 
 @pytest.mark.full
 def test_snapshots_of_version_0_2_0_load_as_they_did(tmp_path):
-    path = environment_of(check_out(THIRD, tmp_path))["PYTHONPATH"]
+    path = environment_of(check_out(VERSIONS["0.2.0"], tmp_path))["PYTHONPATH"]
     environment = os.environ | {"PYTHONPATH": f"{path}:{ROOT}"}
     command = (sys.executable, "-P", "-c", WRITING)
     source, *snapshots = subprocess.check_output(command, env=environment, text=True).split()

@@ -9,7 +9,7 @@ import anyio
 import pytest
 
 from tests.e2e.harness import Ledger
-from tests.releases import FIFTH, FOURTH, check_out, environment_of
+from tests.releases import VERSIONS, check_out, environment_of
 from tests.service.e2e.service_voters import DEADLINE_S, three_voters
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio, pytest.mark.compatibility]
@@ -49,7 +49,9 @@ class Orders:
 
 @pytest.mark.full
 @pytest.mark.parametrize("form", ["typed", "objects"])
-@pytest.mark.parametrize(("commit", "level"), [(FOURTH, 7), (FIFTH, 8)], ids=["0.3.0", "0.4.0"])
+@pytest.mark.parametrize(
+    ("commit", "level"), [(VERSIONS["0.3.0"], 7), (VERSIONS["0.4.0"], 8)], ids=["0.3.0", "0.4.0"]
+)
 async def test_replicas_stay_equal_through_the_upgrade_the_raise_and_a_restart(
     tmp_path, tmp_path_factory, monkeypatch, commit, level, form
 ):

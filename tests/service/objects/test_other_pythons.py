@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.releases import FOURTH, check_out
+from tests.releases import VERSIONS, check_out
 from tests.service.objects import usual
 from trex_paxos.service.definition.inner_functions import InnerFunctions, source_of
 
@@ -28,7 +28,7 @@ def test_what_0_3_0_wrote_on_3_11_opens_and_is_written_as_a_new_state_is():
 @pytest.mark.full
 def test_0_3_0_opens_what_is_written_at_level_7(tmp_path):
     (tmp_path / "state").write_bytes(usual.written())
-    old = check_out(FOURTH, tmp_path / "old")
+    old = check_out(VERSIONS["0.3.0"], tmp_path / "old")
     environment = os.environ | {"PYTHONPATH": f"{old}/src{os.pathsep}{old}"}
     check = sys.executable, "-P", usual.__file__, "--check", tmp_path / "state"
     subprocess.run(check, env=environment, check=True)
