@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 from functools import cached_property, lru_cache
 from itertools import count
+from random import Random
 
 import pytest
 
@@ -92,6 +93,14 @@ class ForgottenWithin(Numbers):
         self.data.append(Account(number, "new"))
 
 
+class ForgottenSources(Numbers):
+    def __init__(self):
+        self.data, self.ids, self.dice = [], count(1), Random(1)
+
+    def add(self, _number):
+        next(self.ids), self.dice.random()
+
+
 class KeepsOldEntries(Numbers):
     def __init__(self):
         self.data = set()
@@ -110,6 +119,7 @@ class KeepsOldEntries(Numbers):
         (ForgottenField, "command 1, cents is 7, but 0 in a new machine"),
         (ForgottenMeanwhile, "command 2, pending is 30, but None"),
         (ForgottenWithin, r"data\[0\].note is 'new', but ''"),
+        (ForgottenSources, r"bring back ids, dice.* is count\(2\), but count\(1\)"),
         (KeepsOldEntries, r"a used machine .* data is \{2, 5, 7, 30\}, but set\(\)"),
     ],
 )

@@ -1,8 +1,8 @@
 """Compares the attributes of two state machines, to find state that a snapshot loses.
 
-Only data is compared: numbers, text, containers, and objects of classes from outside the standard
-library. Anything else, such as a lock, a logger or a connection, is skipped. Nothing is copied or
-changed.
+Only data is compared: numbers, text, containers, counters, random generators, and objects of
+classes from outside the standard library. Anything else, such as a lock, a logger or a connection,
+is skipped. Nothing is copied or changed.
 """
 
 from __future__ import annotations
@@ -15,8 +15,10 @@ from collections.abc import Iterator
 from datetime import date, time, timedelta
 from enum import Enum
 from functools import cached_property
+from itertools import count
 from logging import Logger, LoggerAdapter
 from numbers import Number
+from random import Random, SystemRandom
 from types import MemberDescriptorType, NoneType, SimpleNamespace
 from typing import Any, Final, TypeAlias
 from uuid import UUID
@@ -88,6 +90,8 @@ def _is_alike(one: Any, other: Any) -> bool:  # noqa: ANN401
     if isinstance(one, _VALUES):
         # NaN is not equal to itself.
         return isinstance(other, _VALUES) and (one == other or repr(one) == repr(other))
+    if isinstance(one, count | Random):
+        return type(one) is type(other) and _position(one) == _position(other)
     if isinstance(one, _SEQUENCES):
         return isinstance(other, _SEQUENCES) and len(one) == len(other)
     is_ordered = isinstance(one, OrderedDict) and isinstance(other, dict)
@@ -98,6 +102,13 @@ def _is_alike(one: Any, other: Any) -> bool:  # noqa: ANN401
             is_same_size = isinstance(other, kind) and len(one) == len(other)
             return is_same_size and all(key in other for key in one if _is_value(key))
     return not _is_data_object(one) or type(one).__qualname__ == type(other).__qualname__
+
+
+def _position(source: count[Any] | Random) -> object:
+    """What determines the next values of ``source``, without drawing one."""
+    if isinstance(source, count):
+        return repr(source)
+    return None if isinstance(source, SystemRandom) else source.getstate()
 
 
 def _parts(path: str, one: Any, other: Any) -> Iterator[_Pair]:  # noqa: ANN401
