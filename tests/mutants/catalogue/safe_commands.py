@@ -18,6 +18,8 @@ _EDITS = (
     ("shows-a-piped-value", "a piped value is shown by its size", COMMANDS + "config.py", "(is_argument and (", "(True and (", CLI + "a_piped_value_is_shown_only_by_its_size"),
     ("cas-deletes-without-a-value", "cas deletes only with --delete", COMMANDS + "config.py", "if given is None and not delete:", "if False:", CLI + "cas_deletes_only_with_the_flag"),
     ("dry-run-deletes-a-key", "a dry run deletes nothing", COMMANDS + "config.py", "if key is None or dry_run:", "if key is None:", BULK + "a_dry_run_deletes_nothing"),
+    ("dry-run-puts-a-key", "put does not write in a dry run", COMMANDS + "config.py", '    _refuse_dry_run("put", dry_run=dry_run)\n', "", BULK + "a_command_without_a_dry_run_does_not_write_in_one"),
+    ("imports-leased-keys", "an import skips etcd's leased keys", "dashboard/keyfiles/consul_etcd.py", " for pair in answer.kvs if not pair.lease)", " for pair in answer.kvs)", BULK + "import_writes_what_etcd_exported"),
     ("deletes-similar-names", "a partial name needs --force", EDITS, "if prune and not force:", "if False:", BULK + "a_prefix_that_matches_other_names_needs_force"),
     ("exports-leased-keys", "an export skips leased keys", COMMANDS + "config.py", " for each in exported if not each.lease}", " for each in exported}", LEASED + "an_export_skips_them"),
     ("changes-leased-keys", "an apply skips leased keys", EDITS, "if wanted and edit.is_leased]", "if False]", LEASED + "an_apply_neither_overwrites_nor_prunes_them_but_a_deletion_does"),
