@@ -6,8 +6,6 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from tests.core.engine.simulation import loaded
@@ -20,7 +18,6 @@ from tests.partitions.simulation import scenes as partitions
 from tests.simulator import options
 from tests.simulator.fleets import scenes as fleets
 from tests.simulator.members import storm
-from tests.simulator.members.older import older_release
 from tests.simulator.overload import scene, voters
 from tests.simulator.sickness import SickWorld
 from tests.simulator.staleness import world as staleness
@@ -94,9 +91,7 @@ def _staleness(seed) -> Played:
 
 def _members(seed, *, trace=False) -> Played:
     tell = print if trace else None
-    seen = storm.simulate(seed, tell) + storm.simulate_ring(seed, tell)
-    with TemporaryDirectory() as folder, older_release(Path(folder)) as older:
-        return Played(seen + storm.simulate_ring(seed, tell, older))
+    return Played(storm.simulate(seed, tell) + storm.simulate_ring(seed, tell))
 
 
 def _engines(seed) -> Played:

@@ -10,6 +10,7 @@ from trex_paxos.core.wire.messages import Status
 from trex_paxos.voters.driver.driver import Driver
 
 STATUS_S: Final = 0.5
+"""For how long a first join waits for the version of a voter outside the majority."""
 
 
 async def check_voters(driver: Driver, member_id: str, deadline_s: float | None) -> None:
