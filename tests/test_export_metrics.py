@@ -44,6 +44,22 @@ input()
 """
 """A server whose forked worker has a stale listener. Each line of input ends one process."""
 
+SNAPSHOTS = """
+import threading, trex_paxos
+from tests.service.local import Local
+from trex_paxos.service import command
+class Shop:
+    @command
+    def order(self) -> None: ...
+    def snapshot(self):
+        return b"shop"
+    def restore(self, data):
+        assert "trex-metrics" not in [each.name for each in threading.enumerate()]
+trex_paxos.export_metrics()
+live = Local(Shop)
+assert live.snapshot() and not live.machine.notices.texts, live.machine.notices.texts
+"""
+
 
 class Scraped:
     def __init__(self):
@@ -144,3 +160,9 @@ def test_the_manual_s_line_shows_the_worst_worker_until_it_exits(cluster, tmp_pa
         until(lambda: 0 < age_s() < 50 and registry.get_sample_value("trex_ready") == 1)
         server.stdin.write(b"\n")
     assert server.returncode == 0
+
+
+def test_the_forks_that_verify_a_service_s_snapshot_write_no_metrics(tmp_path):
+    env = os.environ | {"PROMETHEUS_MULTIPROC_DIR": str(tmp_path)}
+    subprocess.run([sys.executable, "-c", SNAPSHOTS], env=env, cwd=ROOT, check=True)
+    assert len(list(tmp_path.glob("counter_*"))) == 1

@@ -24,6 +24,7 @@ from prometheus_client.multiprocess import mark_process_dead
 from trex_paxos.core.monitoring.metrics import CLIENT, LISTENER, Metric
 from trex_paxos.core.monitoring.vitals import ListenerVitals
 from trex_paxos.listeners.listener import listeners_in_process, replica_of
+from trex_paxos.runtime.aio.forks import is_forking_helper
 from trex_paxos.voters.driver.failures import FAILURES
 
 UPDATE_S: Final = 1
@@ -91,6 +92,9 @@ class Exporter:
 
     def _after_fork(self) -> None:
         self._updating.release()
+        # A fork that verifies a snapshot must change no file, and multiprocess mode writes some.
+        if is_forking_helper.get():
+            return
         self._totals.clear()
         self._failures = deque([0], maxlen=self._failures.maxlen)
         self._start_thread()

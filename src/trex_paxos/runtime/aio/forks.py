@@ -55,6 +55,11 @@ that cannot be captured in a fork blocks the event loop, so no timer of the vote
 wait."""
 
 
+is_forking_helper: Final[ContextVar[bool]] = ContextVar("is_forking_helper", default=False)
+"""True while TRex forks a process for its own work, and in that process. The program does not go on
+there, so its background threads must not be started again."""
+
+
 def keep_from_children(descriptor: int) -> None:
     """In every process forked from now on, replace ``descriptor``, a pipe, Unix socket or locked
     file, with a closed connection. This process keeps using the descriptor."""

@@ -41,7 +41,12 @@ from types import ModuleType
 from typing import Any, Final, Self, TypeVar
 
 from trex_paxos.core.machine import CaptureAgain, StateUnwritable, message_of
-from trex_paxos.runtime.aio.forks import capture_until_s, keep_from_children, pass_to_children
+from trex_paxos.runtime.aio.forks import (
+    capture_until_s,
+    is_forking_helper,
+    keep_from_children,
+    pass_to_children,
+)
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.portable import IS_LINUX
 from trex_paxos.service.snapshots import forking, vitals
@@ -323,6 +328,7 @@ def _end(end: socket.socket, descriptors: list[int], pids: list[int], parent: in
 def _fork(work: Callable[[Channel], None], keep: Collection[int], end: int, lifeline: int) -> int:
     def fork() -> int:
         pass_to_children(kept := (end, lifeline, *keep))
+        is_forking_helper.set(True)
         if pid := forking.fork():
             return pid
         try:
