@@ -6,12 +6,16 @@ import logging
 import pickle
 import sqlite3
 import threading
-from collections import defaultdict
+from collections import ChainMap, defaultdict
 from contextlib import closing
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import cached_property, lru_cache
+from io import BytesIO
+from ipaddress import ip_address
 from itertools import count
+from pathlib import Path
+from queue import Queue
 from random import Random
 
 import pytest
@@ -126,6 +130,45 @@ class KeepsOldEntries(Numbers):
 def test_lost_state_is_named_without_any_query(machine, words):
     with pytest.raises(WrongMachine, match=words):
         check_machine(machine, COMMANDS)
+
+
+@dataclass(frozen=True)
+class Seat:
+    row: int
+
+
+def queue_of(number):
+    (queue := Queue()).put(number)
+    return queue
+
+
+@pytest.mark.parametrize(
+    "holding",
+    [
+        range,
+        ip_address,
+        queue_of,
+        lambda number: Path(str(number)),
+        lambda number: BytesIO(b"%d" % number),
+        lambda number: ChainMap({"last": number}),
+        lambda number: {Seat(number)},
+    ],
+)
+def test_state_in_other_standard_types_is_compared_by_its_content(holding):
+    class Forgets(Numbers):
+        def __init__(self):
+            self.data, self.last = [0], holding(0)
+
+        def add(self, number):
+            self.data, self.last = [number], holding(number)
+
+    class Restores(Forgets):
+        def restore(self, data):
+            self.add(*pickle.loads(data))
+
+    with pytest.raises(WrongMachine, match="bring back last"):
+        check_machine(Forgets, COMMANDS)
+    assert "has passed" in check_machine(Restores, COMMANDS)
 
 
 # --- correct machines ---------------------------------------------------------------------------

@@ -1,8 +1,8 @@
 """Compares the attributes of two state machines, to find state that a snapshot loses.
 
-Only data is compared: numbers, text, containers, counters, random generators, and objects of
-classes from outside the standard library. Anything else, such as a lock, a logger or a connection,
-is skipped. Nothing is copied or changed.
+Only data is compared: numbers, text, addresses, containers, buffers, counters, random generators,
+and objects of classes from outside the standard library. Anything else, such as a lock, a logger or
+a connection, is skipped. Nothing is changed.
 """
 
 from __future__ import annotations
@@ -10,14 +10,19 @@ from __future__ import annotations
 import reprlib
 import sys
 from array import array
-from collections import OrderedDict, UserDict, UserList, deque
+from collections import ChainMap, OrderedDict, UserDict, UserList, deque
 from collections.abc import Iterator
+from dataclasses import is_dataclass
 from datetime import date, time, timedelta
 from enum import Enum
 from functools import cached_property
+from io import BytesIO, StringIO
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from itertools import count
 from logging import Logger, LoggerAdapter
 from numbers import Number
+from pathlib import PurePath
+from queue import Queue
 from random import Random, SystemRandom
 from types import MemberDescriptorType, NoneType, SimpleNamespace
 from typing import Any, Final, TypeAlias
@@ -26,10 +31,13 @@ from uuid import UUID
 _Pair: TypeAlias = tuple[str, Any, Any]
 """The path to a value, the value in one machine, and the value in the other."""
 
-_VALUES: Final = (NoneType, Number, str, bytes, bytearray, Enum, date, time, timedelta, UUID)
+_VALUES: Final = (
+    *(NoneType, Number, str, bytes, bytearray, range, Enum, date, time, timedelta, UUID),
+    *(PurePath, IPv4Address, IPv6Address, IPv4Network, IPv6Network),
+)
 _SEQUENCES: Final = (list, tuple, deque, array, UserList)
 """These count as one type, because JSON turns a tuple into a list."""
-_MAPPINGS: Final = (dict, UserDict)
+_MAPPINGS: Final = (dict, UserDict, ChainMap)
 _SETS: Final = (set, frozenset)
 
 
@@ -92,6 +100,8 @@ def _is_alike(one: Any, other: Any) -> bool:  # noqa: ANN401
         return isinstance(other, _VALUES) and (one == other or repr(one) == repr(other))
     if isinstance(one, count | Random):
         return type(one) is type(other) and _position(one) == _position(other)
+    if isinstance(one, BytesIO | StringIO) and not one.closed:
+        return type(one) is type(other) and not other.closed and one.getvalue() == other.getvalue()
     if isinstance(one, _SEQUENCES):
         return isinstance(other, _SEQUENCES) and len(one) == len(other)
     is_ordered = isinstance(one, OrderedDict) and isinstance(other, dict)
@@ -119,6 +129,8 @@ def _parts(path: str, one: Any, other: Any) -> Iterator[_Pair]:  # noqa: ANN401
         for key, value in one.items():
             if key in other:
                 yield f"{path}[{reprlib.repr(key)}]", value, other[key]
+    elif isinstance(one, Queue):
+        yield f"{path}.queue", list(one.queue), list(getattr(other, "queue", ()))
     elif _is_data_object(one):
         for name, value in _attributes(one).items():
             yield f"{path}.{name}", value, getattr(other, name, _MISSING)
@@ -128,6 +140,8 @@ def _is_value(key: object) -> bool:
     """True if a restored copy of ``key`` equals it, unlike a copy of most objects or of NaN."""
     if isinstance(key, tuple | frozenset):
         return all(map(_is_value, key))
+    if is_dataclass(key) and type(key).__eq__ is not object.__eq__:
+        return all(map(_is_value, _attributes(key).values()))
     return isinstance(key, _VALUES) and key == key
 
 
