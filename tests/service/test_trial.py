@@ -473,6 +473,45 @@ def test_any_other_changed_variable_of_the_service_stops_snapshots_too(started, 
         live.snapshot()
 
 
+PAGES = []
+
+
+class WebHandler:
+    def show_page(self):
+        PAGES.append("/")
+
+
+@dataclass
+class Parcel:
+    def stamp(self):
+        return next_order()
+
+
+STAMPERS = {"parcel": Parcel}
+
+
+class ByArgument:
+    @command
+    def send(self, parcel: Parcel) -> int:
+        return parcel.stamp()
+
+
+class ByRegistry:
+    @command
+    def send(self, _name: str) -> int:
+        return STAMPERS["parcel"]().stamp()
+
+
+@pytest.mark.parametrize(("cls", "argument"), [(ByArgument, Parcel()), (ByRegistry, "")])
+def test_only_a_variable_that_the_service_can_reach_stops_snapshots(cls, argument):
+    live = Local(cls, level=7)
+    WebHandler().show_page()
+    assert live.snapshot() and "PAGES has changed" in live.machine.notices.texts[0]
+    live("send", argument)
+    with pytest.raises(StateUnwritable, match="ORDERS has changed"):
+        live.snapshot()
+
+
 class Registry:
     only = None
 

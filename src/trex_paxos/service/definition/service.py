@@ -133,16 +133,20 @@ class Service:
         return bool(self.has_own_snapshot or self.not_state or self.initial.databases)
 
     @functools.cached_property
+    def annotated_classes(self) -> list[type]:
+        """The classes that annotate attributes and arguments, except the standard library's."""
+        in_calls = (codec for each in self.methods.values() for codec in each.parameters.values())
+        found = _classes_in(self.attributes.values()) | _classes_in(in_calls)
+        return [each for each in found if _package_of(each) not in sys.stdlib_module_names]
+
+    @functools.cached_property
     def object_rules(self) -> Rules:
         """The rules for storing the state as objects.
 
         Classes in the annotations count as listed.
         """
         in_state = _classes_in(self.attributes.values())
-        methods = self.methods.values()
-        in_calls = _classes_in(codec for each in methods for codec in each.parameters.values())
-        known = [it for it in in_state | in_calls if _package_of(it) not in sys.stdlib_module_names]
-        names = Names(self.cls, self.state_packages, known)
+        names = Names(self.cls, self.state_packages, self.annotated_classes)
         plain = {cls for cls in in_state if class_info_of(cls).fields}
         return Rules(names, plain, self.initial.declared, self.initial.ignored)
 

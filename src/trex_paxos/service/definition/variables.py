@@ -12,13 +12,17 @@ import itertools
 import sys
 import types
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from trex_paxos.service.definition.class_info import LEAVES
 from trex_paxos.service.definition.listed_names import Names
 
 _CONTAINERS: Final = (dict, list, set, deque)
+_HOLDERS: Final = (
+    *(*_CONTAINERS, tuple, frozenset, types.MappingProxyType),
+    *(classmethod, staticmethod, property, types.CellType, types.MethodType),
+)
 _ITEMS_MAX: Final = 200
 """In a larger container, only the length and this many items are checked for a change."""
 _DEPTH_MAX: Final = 2
@@ -68,7 +72,7 @@ class SharedVariables:
         names: Names | None = None,
     ) -> None:
         self._names = names
-        own = set(modules)
+        self._own = own = set(modules)
         of_libraries = _variables_in(set(listed) - own, is_own=False)
         self._outlines = {
             each: _outline(each.value)
@@ -88,6 +92,38 @@ class SharedVariables:
             for each, outline in self._outlines.items()
             if (each.is_own or each.module in held) and _outline(each.value) != outline
         ]
+
+    def used_by(self, classes: Iterable[type]) -> set[str]:
+        """The names that ``classes`` mention, directly or through other code in the own modules.
+
+        The rest of a program often shares those modules, and its variables are not state.
+        """
+        spaces = [vars(sys.modules[name]) for name in self._own if sys.modules.get(name)]
+        names: set[str] = set()
+        todo: list[Any] = list(classes)
+        met = set(map(id, todo))
+        for each in todo:  # the list grows meanwhile
+            inner = _held_by(each, self._own)
+            if type(each) is types.FunctionType and each.__globals__.get("__name__") in self._own:
+                new = set(names_in(each.__code__)) - names
+                names |= new
+                inner += (space[name] for space in spaces for name in new if name in space)
+            for value in inner:
+                if id(value) not in met:
+                    met.add(id(value))
+                    todo.append(value)
+        return names
+
+
+def _held_by(value: Any, modules: set[str]) -> list[Any]:  # noqa: ANN401
+    """The objects through which ``value`` may lead to code in ``modules``."""
+    cls = type(value)
+    if issubclass(cls, type):
+        return [*vars(value).values(), *value.__bases__] if value.__module__ in modules else []
+    if cls is types.FunctionType:
+        return [value.__closure__, value.__defaults__, value.__kwdefaults__, vars(value)]
+    is_holder = issubclass(cls, _HOLDERS) or cls.__module__ in (*modules, "functools")
+    return gc.get_referents(value) if is_holder else []
 
 
 def _variables_in(modules: set[str], *, is_own: bool) -> Iterator[Variable]:

@@ -177,7 +177,7 @@ class StateWriter:
             self._notices.remove(key)
 
     def _check_variables(self, changed: dict[str, bool]) -> None:
-        """Raise for the service's own variables. Only a library knows if its variable is state."""
+        """Raise for the service's own variables. Those of other code may not be state."""
         cure = "Keep its value in an attribute that __init__ sets"
         for title, is_own in changed.items():
             fault = (
@@ -271,7 +271,13 @@ def _own_basis(service: Service, data: bytes) -> BasisChunk:
 
 def _changed_variables(service: Service) -> dict[str, bool]:
     """The title of each changed class or module variable, and whether it is the service's own."""
-    return {each.title: each.is_own for each in service.shared_variables.changed()}
+    variables = service.shared_variables
+    if not (changed := variables.changed()):
+        return {}
+    used = variables.used_by([service.cls, *service.annotated_classes])
+    if service.asks_for_objects:  # the state may hold an object of any of the own classes
+        used |= {each.name for each in changed if isinstance(each.owner, type)}
+    return {each.title: each.is_own and each.name in used for each in changed}
 
 
 def _own_snapshot(service: Service, instance: Any) -> bytes:  # noqa: ANN401
