@@ -183,3 +183,17 @@ def test_both_fetch_the_newest_intact_backup_unless_one_is_named(tmp_path, comma
     assert fetched("") == [55]
     assert fetched("trex-20270101T000000Z.backup") == [40]
     assert fetched("trex-20270101T020000Z.backup") == []
+
+
+@pytest.mark.parametrize("was_recovered", [False, True])
+def test_cancelling_a_killed_salvage_starts_the_voters_again(tmp_path, was_recovered):
+    folders = build(tmp_path, Scene("60 lost lost"))
+    (tmp_path / "servers/trex1/etc/cluster.toml").write_text(f'cluster_id = "{OURS}"\n')
+    (plans := folders.cluster / "plans").mkdir()
+    (plans / "salvage.json").write_text('{"learners": []}')
+    if was_recovered:  # and a machine of the cluster before has never come back
+        plan = {"request": "", "command": "", "to_retire": {"3": ["gone"]}, "to_switch": []}
+        (plans / "recovery.json").write_text(json.dumps(plan | {"is_running": True}))
+    ran = folders.run("cancel_recovery")
+    assert ran.returncode == 0, ran.stdout
+    assert "start trex-voter@1" in (tmp_path / "systemctl").read_text()

@@ -11,11 +11,13 @@ from repair.plans import SALVAGE, Origin, Recovery, Salvage
 
 def cancel_recovery() -> None:
     """Give the servers their old files back, start the old voters, and switch directories."""
-    if (plan := Recovery.load()) is None:
-        if files.load_plan(SALVAGE, Salvage) is None:
-            raise RepairError("No recovery is unfinished, so there is nothing to cancel.")
+    plan = Recovery.load()
+    # The plan of an earlier recovery stays for as long as one of its machines is missing.
+    if (plan is None or plan.is_running) and files.load_plan(SALVAGE, Salvage):
         _start_old_voters(ClusterFile.read())  # recover_majority had only stopped them
         return
+    if plan is None:
+        raise RepairError("No recovery is unfinished, so there is nothing to cancel.")
     new, directory = ClusterFile.read(), lineage.previous_directory()
     lineage.confirmed.update(Origin.load().taken_over)
     hosts = sorted({*(each.host for each in new.voters.values()), *plan.old_hosts})
