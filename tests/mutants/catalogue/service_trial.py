@@ -29,8 +29,8 @@ _REPLACED = (
     _PROCESSES + "a_template_outlasts_signals_is_replaced_if_killed_and_ends_with_its_last_user"
 )
 _SINGLETON = _HOOKS + "no_snapshot_hash_or_check_restores_into_a_live_singleton"
-_LOSS = _HOOKS + "what_a_hook_loses_is_named_once_but_no_lock_logger_or_cache"
-_DECLARED = _HOOKS + "the_advised_declaration_ends_the_warning_also_for_subclasses"
+_LOSS = _HOOKS + "what_a_hook_loses_fails_the_snapshot_but_no_lock_logger_or_cache"
+_DECLARED = _HOOKS + "the_advised_declaration_ends_the_failure_also_for_subclasses"
 _LATE = _TRIAL + "a_form_that_fails_late_is_never_replaced_by_one_of_a_later_state"
 _FORKS = "service/test_trial_forks.py::test_"
 _RUN_HERE = "return function(self._service, *args)"
