@@ -8,6 +8,7 @@ import pytest
 
 from tests.core.engine.group import Tape
 from tests.engine.test_open_engine import Storage
+from tests.node.labels import in_memory_label
 from trex_paxos.engine import MemoryNetwork, open_engine, open_engine_blocking
 from trex_paxos.node import NotCurrent, open_node
 from trex_paxos.testing import open_cluster, open_cluster_blocking
@@ -73,7 +74,7 @@ async def test_a_node():
 
     async with open_cluster() as cluster:
         access = {"cluster": cluster.config_path, "credentials": cluster.credentials()}
-        async with open_node("a", copy=unreachable, has_data=False, **access) as node:
+        async with open_node("a", copy=unreachable, **in_memory_label(), **access) as node:
             with pytest.raises(NotCurrent) as raised:
                 await node.read("key", unreachable, deadline_s=0.01)
             assert raised.value.retry_safe

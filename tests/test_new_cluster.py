@@ -7,6 +7,7 @@ import itertools
 import pytest
 
 from tests.credentials import folder
+from tests.node.labels import in_memory_label
 from tests.voters.here import SOON_S, Here, some_cluster
 from trex_paxos import connect, open_node
 from trex_paxos.core.levels import LEVEL
@@ -64,5 +65,5 @@ async def test_a_node_joins(cluster):
         raise AssertionError("the first node has nothing to copy")
 
     where = {"cluster": cluster, "credentials": folder(cluster), "deadline_s": SOON_S}
-    async with open_node("first", copy=copy, has_data=False, **where) as node:
+    async with open_node("first", copy=copy, **in_memory_label(), **where) as node:
         await node.wait_current(deadline_s=SOON_S)

@@ -49,9 +49,8 @@ from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_heade
 from trex_paxos.runtime.http.read_access import ReadAccess
 
 if TYPE_CHECKING:
-    from trex_paxos.node.http import key_nodes, ring_steps
+    from trex_paxos.node.http import ring_steps
 else:
-    key_nodes = AddOnModule("node.http.key_nodes")
     ring_steps = AddOnModule("node.http.ring_steps")
 
 _UNBUFFERED: Final = {"x-accel-buffering": "no"}
@@ -115,7 +114,7 @@ async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Res
 
 _OF_STORES: Final = WORK_PATH, BEGIN_PATH, END_PATH, STEP_PATH
 _LIMIT_THEIR_READS: Final = {
-    "GET": ("/v1/changes", "/v1/ring/nodes", *(each.path for each in RESOURCES)),
+    "GET": ("/v1/changes", *(each.path for each in RESOURCES)),
     "PUT": ("/v1/config/{key}", "/v1/members/{id}", NODE_PATH, *HOLDERS_PATHS),
     "DELETE": ("/v1/config/{key}", "/v1/members/{id}", "/v1/leases/{lease}"),
     "POST": ("/v1/txn", "/v1/leases", "/v1/leases/{lease}/renew", SERVICE_PATH, *_OF_STORES),
@@ -212,7 +211,6 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
     ]
     if has_add_on("node"):
         steps = ring_steps.RingSteps()
-        served.append((key_nodes.KEY_NODES, key_nodes.key_nodes))
         served.append((steps.operation(), steps.answer))
     served += [
         (

@@ -138,17 +138,6 @@ class OfGroupKey(ReadParameters, frozen=True, kw_only=True):
     ]
 
 
-class OfKeyNodes(Level, frozen=True, kw_only=True):
-    """The parameters for finding the nodes of a key."""
-
-    key: Annotated[str, Meta(description="The key, percent-encoded: `a/b` is `a%2Fb`.")]
-    ring: RingName = DEFAULT_RING
-    read: Annotated[
-        Literal["linearizable"],
-        Meta(description="Always linearizable, because a stale answer could lose a write."),
-    ] = "linearizable"
-
-
 class OfStep(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The parameters for a step of a write or a read of a store."""
 

@@ -220,46 +220,6 @@ class RouteAnswer(msgspec.Struct, frozen=True):
     token: int
 
 
-class NodeContact(msgspec.Struct, frozen=True):
-    """A live node. Name its `lease` in each request to it, so that no other process answers. It may
-    have lost what it got in an earlier `epoch`."""
-
-    id: str
-    address: str | None
-    lease: int
-    epoch: int
-
-
-class KeyNodesAnswer(msgspec.Struct, frozen=True):
-    """The `readers` of a key are its current owners, and its `writers` must all get a write. No
-    write may be acknowledged unless there are `enough` readers, which is at least `min_current`.
-    Otherwise `why_too_few` lists the missing ones.
-
-    This response is for stores without stamps, which number their own versions. Do not write a new
-    store this way. An existing one must follow these rules:
-
-    - Hold a node with `has_data` and `disk` instead of `label`. Send `has_data: false` until the
-      node has been current. Claiming data that the ring does not know about returns 400.
-    - Report work without `label` and `answers`, and list the fully copied sources in `copied`.
-    - After 404 `lease_not_found`, the node is down. Hold it again, unless it has been current and
-      is no longer a member.
-    - Include the other node's `id` and `lease` in each request to it. That node must reject the
-      request unless both are its own.
-    - Write to all `writers`, and then ask again. Acknowledge the write only if the second response
-      has `enough`, and each of its `writers` has stored the write in the same `epoch`.
-    - Serve a read only if the node is among the `readers` both before and after reading, with its
-      own `lease` and the same `epoch`."""
-
-    as_of: AsOf
-    key: str
-    token: Token
-    readers: tuple[NodeContact, ...]
-    writers: tuple[NodeContact, ...]
-    min_current: int
-    enough: bool
-    why_too_few: str
-
-
 class LeaseRow(msgspec.Struct, frozen=True):
     """A lease of `ttl_ms` milliseconds; `lease` is its number."""
 

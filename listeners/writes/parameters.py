@@ -155,17 +155,11 @@ class MemberFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class NodeFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A node on a `lease` that this process has just granted. `label` is the text that is stored
     with its data; "" if there is none. Send `restored` if the data was put back from a copy. `zone`
-    and `weight` count only for a new node. Without `attributes`, one that returns keeps its own.
-
-    A program without stamps sends `has_data` in place of `label`: whether it still has every write
-    that it stored as this node. That does not count if the node has since run on another `disk`,
-    which is a random id that the program keeps with its data."""
+    and `weight` count only for a new node. Without `attributes`, one that returns keeps its own."""
 
     lease: LeaseId
-    label: StoredLabel | None = None
+    label: StoredLabel
     restored: bool = False
-    has_data: bool | None = None
-    disk: str = ""
     address: Annotated[str, Meta(min_length=1)] | None = None
     zone: Annotated[str, Meta(min_length=1)] | None = None
     weight: Annotated[int, Meta(ge=1, le=limits.WEIGHT_MAX)] = 1
@@ -190,15 +184,13 @@ class CopyResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class WorkReport(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The node's `lease`, the `label` that is with its data now, the `ticket` of the last answer,
-    and the `answers` to its copies. With a reason in `step_down`, the node goes down. A program
-    without stamps has no label, and lists the ids of the sources from which it has `copied`."""
+    and the `answers` to its copies. With a reason in `step_down`, the node goes down."""
 
     lease: LeaseId
     label: StoredLabel = ""
     ticket: str = ""
     answers: Annotated[tuple[CopyResult, ...], Meta(max_length=limits.MEMBERS_MAX)] = ()
     step_down: str = ""
-    copied: Annotated[tuple[str, ...], Meta(max_length=limits.MEMBERS_MAX)] = ()
 
 
 class CopyWanted(msgspec.Struct, frozen=True):

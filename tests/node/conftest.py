@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.node.rings import Ring, Store, opened
+from tests.node.rings import opened
 from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.testing import open_cluster_blocking
 
@@ -26,15 +26,8 @@ def form(request):
 
 
 @pytest.fixture
-def ring(cluster, client, form, monkeypatch, request):
-    """Nodes without stamps and without data."""
-    with opened(Ring, cluster, client, form, monkeypatch, request.node.name) as made:
-        yield made
-
-
-@pytest.fixture
 def store(cluster, client, form, monkeypatch, request):
-    """Nodes with stamps, which return soon after a fault."""
+    """Nodes that return soon after a fault."""
     monkeypatch.setattr(faults, "PAUSES_MS", (20,))
-    with opened(Store, cluster, client, form, monkeypatch, request.node.name) as made:
+    with opened(cluster, client, form, monkeypatch, request.node.name) as made:
         yield made

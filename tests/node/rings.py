@@ -5,7 +5,6 @@ Each node has its own thread and listener, so a test can hold back one of them.
 
 from __future__ import annotations
 
-import itertools
 import threading
 import zlib
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
@@ -16,6 +15,7 @@ from anyio.from_thread import start_blocking_portal
 
 from tests.waiting import until, until_async
 from trex_paxos.core.metadata.nodes import faults
+from trex_paxos.core.metadata.nodes.view import holder_key
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.node import (
     NotCurrent,
@@ -111,9 +111,6 @@ class AsyncForm:
     def read(self, key, ask, **options):
         return self._run(self.inner.read, key, ask=ask, **options)
 
-    def may_acknowledge(self, key, written):
-        return self._run(self.inner.may_acknowledge, key, written)
-
     def step_down(self, why):
         self._run(self.inner.step_down, why)
 
@@ -145,7 +142,7 @@ class AsyncForm:
 
 
 class Ring:
-    """One ring of nodes in ``form``. They carry no stamps, and keep no data."""
+    """One ring of nodes in ``form``."""
 
     def __init__(self, cluster, client, form, stack, name):
         self.cluster, self.client, self.form, self.stack = cluster, client, form, stack
@@ -157,8 +154,6 @@ class Ring:
         """By name: while this is true of a listener, it applies nothing. A barrier ends that."""
         self.cut_off = set()
         """The names of the listeners that apply nothing."""
-        self.deleted = {}
-        """By node: the ranges that it was last told to delete."""
         self.gates = []
 
     def id(self, short):
@@ -174,10 +169,6 @@ class Ring:
         self.stack.callback(node.close)
         self.nodes[name] = node
         return node
-
-    def start(self, short, *, copy=lambda *_: None, has_data=False):
-        delete = partial(self.deleted.__setitem__, self.id(short))
-        return self.open(self.id(short), copy=copy, delete=delete, has_data=has_data)
 
     def serve(self, shorts, replicas=3, **options):
         """A new ring with these nodes, all current. The first one runs the plans."""
@@ -295,9 +286,6 @@ class Store(Ring):
         self.disks = {}
         self.calls = []
         """The kind of each request, and the node that it went to."""
-        self.without_stamps = set()
-        self.has_own_versions = False
-        self._versions = itertools.count(1)
 
     def create(self, replicas=3):
         super().create(replicas)
@@ -307,7 +295,7 @@ class Store(Ring):
         self.client.put(f"ring/{self.name}/report_after_ms", str(ms))
 
     def start(self, short, *, on=None, **options):
-        """Start a node on the disk ``on``, or on its last. With ``has_data`` it has no stamps."""
+        """Start a node on the disk ``on``, or on its last."""
         name = self.id(short)
         disk = self.disks[name] = on or self.disks.get(name) or Disk()
 
@@ -316,11 +304,7 @@ class Store(Ring):
             disk.store(self.call(source, "copy", ranges))
 
         functions = {"copy": copy, "delete": disk.delete}
-        if "has_data" in options:
-            self.without_stamps.add(name)
-        else:
-            self.without_stamps.discard(name)
-            functions |= {"load_label": lambda: disk.label, "save_label": disk.save_label}
+        functions |= {"load_label": lambda: disk.label, "save_label": disk.save_label}
         return self.open(name, **(functions | options))
 
     def gateway(self, **options):
@@ -335,6 +319,11 @@ class Store(Ring):
         self.stack.callback(gateway.close)
         return gateway
 
+    def without_stamps(self, node):
+        """Until its next start, ``node`` counts as an older one, and gets no stamps."""
+        self.client.delete(holder_key(node.name))
+        self.settle()
+
     def disk(self, node):
         return self.disks[node.name]
 
@@ -342,7 +331,7 @@ class Store(Ring):
         """A request from one node to another."""
         self.calls.append((kind, peer.id))
         node, disk = self.nodes[peer.id], self.disks[peer.id]
-        if not getattr(peer, "stamp", ""):
+        if not peer.stamp:
             with node.reading(key) if kind == "read" else nullcontext():
                 return disk.answer(kind, key, (version, value))
         with node.answering(peer.stamp) as request:
@@ -350,14 +339,13 @@ class Store(Ring):
         peer.answered(request.answer_stamp)
         return result
 
-    def put(self, at, key, value, **options):
-        version = next(self._versions) if self.has_own_versions else None
+    def put(self, at, key, value, version=None, **options):
+        """``version`` is the program's own, as before a move to stamps."""
         usual = {
             "send": lambda peer: self.call(peer, "write", key, value, version),
+            "version_of": lambda peer: self.call(peer, "version", key),
             "deadline_s": SOON_S,
         }
-        if at.name not in self.without_stamps:
-            usual["version_of"] = lambda peer: self.call(peer, "version", key)
         return at.write(key, **(usual | options))
 
     def put_all(self, at, value):
@@ -391,11 +379,11 @@ class Store(Ring):
 
 
 @contextmanager
-def opened(kind, cluster, client, form, monkeypatch, test):
+def opened(cluster, client, form, monkeypatch, test):
     # The name decides the tokens, so it must not depend on the tests that ran before.
     name = f"ring{zlib.crc32(test.encode())}"
     with ExitStack() as stack:
-        made = kind(cluster, client, form, stack, name)
+        made = Store(cluster, client, form, stack, name)
         made.watch_listeners(monkeypatch)
         try:
             yield made

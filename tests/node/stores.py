@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 from contextlib import asynccontextmanager, suppress
 
 from tests.waiting import until_async
@@ -13,43 +12,62 @@ SOON_S = 120
 KEYS = [f"key-{number}" for number in range(40)]
 
 
+class Disk(dict):
+    """(version, value) by key."""
+
+    label = ""
+
+    async def load_label(self):
+        return self.label
+
+    async def save_label(self, text):
+        self.label = text
+
+    def keep_newer(self, rows):
+        for key, row in rows.items():
+            self[key] = max(row, self.get(key, row))
+
+
 class Stores:
-    """The nodes of the ring ``name``. ``disks[id]`` has (version, value) by key."""
+    """The nodes of the ring ``name``, and the :class:`Disk` of each by its id."""
 
     def __init__(self, cluster, client, name):
         self.cluster, self.client, self.name = cluster, client, name
         self.nodes, self.disks, self.blocks = {}, {}, {}
-        self.copies = []
-        """The node and the source of each copy."""
         self.broken = set()
         """The nodes whose copy function raises."""
-        self._versions = itertools.count(1)
 
     def id(self, short):
         return f"{self.name}/{short}"
 
-    async def start(self, short, *, has_data=None, **options):
+    async def start(self, short, *, is_empty=False, **options):
         name = self.id(short)
-        has_data = name in self.disks if has_data is None else has_data
-        disk = self.disks[name] = self.disks.get(name, {}) if has_data else {}
+        disk = self.disks[name] = Disk() if is_empty else self.disks.get(name, Disk())
 
         async def copy(source, ranges):
             if name in self.broken:
                 raise OSError("the disk is full")
-            self.copies.append((name, source.id))
-            for key, row in self.disks[source.id].items():
-                if key in ranges:
-                    disk[key] = max(row, disk.get(key, row))
+            async with self._asking(source) as (other, _):
+                rows = {key: row for key, row in other.items() if key in ranges}
+            disk.keep_newer(rows)
 
         async def delete(ranges):
             for key in [key for key in disk if key in ranges]:
                 del disk[key]
 
-        options = {"ttl_ms": 60_000, "cluster": self.cluster.config_path, **options}
-        block = open_node(name, copy=copy, delete=delete, has_data=has_data, **options)
+        usual = {"copy": copy, "delete": delete, "load_label": disk.load_label}
+        usual |= {"save_label": disk.save_label, "ttl_ms": 60_000}
+        block = open_node(name, cluster=self.cluster.config_path, **(usual | options))
         self.nodes[short] = await block.__aenter__()
         self.blocks[short] = block
         return self.nodes[short]
+
+    @asynccontextmanager
+    async def _asking(self, peer):
+        """A request to ``peer``. Yields its disk, and the version of a write."""
+        async with self.nodes[peer.id.partition("/")[2]].answering(peer.stamp) as request:
+            yield self.disks[peer.id], request.version
+        peer.answered(request.answer_stamp)
 
     async def serve(self, *shorts, **options):
         """Start these nodes, and wait until all are current in each running node's view."""
@@ -80,21 +98,24 @@ class Stores:
         assert self.id(short) not in [each.id for each in await self.client.members(ring=self.name)]
 
     async def put(self, at, key, value, deadline_s=SOON_S):
-        row = next(self._versions), value
+        async def version_of(peer):
+            async with self._asking(peer) as (disk, _):
+                return disk.get(key, (None,))[0]
 
-        async def send(member):
-            self.disks[member.id][key] = row
+        async def send(peer):
+            async with self._asking(peer) as (disk, version):
+                disk.keep_newer({key: (version, value)})
 
-        return await self.nodes[at].write(key, send, deadline_s=deadline_s)
+        return await self.nodes[at].write(key, send, version_of=version_of, deadline_s=deadline_s)
 
     async def put_all(self, at, value):
         for key in KEYS:
             await self.put(at, key, value)
 
     async def get(self, at, key, deadline_s=SOON_S):
-        async def ask(member):
-            async with self.nodes[member.id.partition("/")[2]].reading(key):
-                return self.disks[member.id][key][1]
+        async def ask(peer):
+            async with self._asking(peer) as (disk, _):
+                return disk[key][1]
 
         return await self.nodes[at].read(key, ask, deadline_s=deadline_s)
 
@@ -119,6 +140,8 @@ async def open_stores(cluster, name, replicas=3):
     except Rejected as error:
         if error.reason != "exists":
             raise
+    # A busy machine must not get a node reported.
+    await client.put(f"ring/{name}/report_after_ms", "60000")
     stores = Stores(cluster, client, name)
     try:
         yield stores

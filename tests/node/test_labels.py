@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.command import Ran
-from tests.node.rings import KEY, KEYS, Disk, Store, soon
+from tests.node.rings import KEY, Disk, Store, soon
 from trex_paxos.testing import open_cluster_blocking
 from trex_paxos.voters import Rejected
 
@@ -147,28 +147,12 @@ def test_an_older_disk_of_the_same_node_is_no_source(store, how):
     assert store.values() == {"new"}
 
 
-def test_a_program_without_labels_is_refused_data_that_the_ring_does_not_know(store):
-    store.has_own_versions = True
-    store.create(replicas=1)
-    disk = Disk({KEY: (1, "foreign")})
-    assert "its ring has no members" in refusal(store, "a", disk, has_data=True)
-    (a,) = store.join("a", on=Disk(), has_data=False, disk="first")
-    why = refusal(store, "b", disk, has_data=True)
-    assert "it is no member of its ring" in why and "pass has_data=False" in why
-    store.put_all(a, "value")
-    store.stop(a)
-    with pytest.raises(Rejected, match=f"data of the node {a.name!r}.*under that name"):
-        store.start("b", on=store.disk(a), has_data=True, disk="first")
-    store.join("a", has_data=True, disk="first")
-    store.join("b", on=Disk(), has_data=False)
-    assert store.values() == {"value"}
-
-
 def test_the_disk_of_a_program_without_labels_counts_as_its_label(store):
-    store.has_own_versions = True
-    (a,) = store.serve("a", replicas=1, has_data=False, disk="1234")
-    store.put_all(a, "value")
+    (a,) = store.serve("a", replicas=1)
     store.stop(a)
-    store.disk(a).label = "1234"
-    (a,) = store.join("a")
-    assert {store.get(a, key) for key in KEYS} == {"value"}
+    store.without_stamps(a)
+    disk = Disk({KEY: (7, "old")}, label=store.row(a).node.disk)
+    for _ in range(2):
+        (a,) = store.join("a", on=disk)
+        assert store.get(a, KEY) == "old"
+        store.stop(a)

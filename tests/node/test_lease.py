@@ -13,7 +13,7 @@ from trex_paxos.node.core.actions import Wait
 @pytest.mark.anyio
 async def test_a_removal_wakes_the_watchers_once(monkeypatch):
     monkeypatch.setattr(lease, "keeper_of", Mock())
-    holding = Mock(has_started=True, has_owned=True, is_held=False)
+    holding = Mock(has_started=True, is_held=False)
     position, view = Mock(me=Mock(is_removed=False)), Mock(members={})
     node_lease = lease.NodeLease(Mock(), position, holding, ttl_ms=10_000)
     await node_lease.follow(view, Wait())

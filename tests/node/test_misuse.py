@@ -9,7 +9,7 @@ from functools import partial
 import anyio
 import pytest
 
-from tests.node.rings import KEY, SOON_S, Disk, Store, soon
+from tests.node.rings import KEY, SOON_S, Store, soon
 from trex_paxos import open_node_blocking
 from trex_paxos.core.levels import NODES_LEVEL
 from trex_paxos.core.metadata.machine import MetadataMachine
@@ -96,21 +96,16 @@ def test_wrong_arguments_of_a_request(store):
 
     with pytest.raises(TypeError, match="after the block"):
         a.read(KEY, too_early)
-    b = store.start("b", has_data=False)
-    with pytest.raises(TypeError, match="versions only to a node with load_label"):
-        b.write(KEY, nothing, version_of=nothing)
-    with pytest.raises(TypeError, match="Only a node with load_label"), b.answering("00"):
-        pass
 
 
 @pytest.mark.parametrize(
     ("wrong", "why"),
     [
-        ({"load_label": None, "save_label": None}, "needs load_label and save_label"),
+        ({"load_label": None, "save_label": None}, "needs both load_label and save_label"),
         ({"save_label": None}, "needs both"),
-        ({"disk": "mine"}, "takes the place of has_data and disk"),
-        ({"has_data": True, "load_label": nothing, "save_label": nothing}, "takes the place"),
-        ({"disk": 7}, "disk must be a text"),
+        ({"disk": "mine"}, "Moving to stamps"),
+        ({"has_data": True}, "Moving to stamps"),
+        ({"has_data": False, "load_label": None, "save_label": None}, "Moving to stamps"),
         ({"copy": None}, "copy must be a function"),
         ({"load_label": ""}, "load_label must be a function"),
         ({"delete": False}, "delete must be a function"),
@@ -187,7 +182,7 @@ def test_a_gateway_needs_a_ring_of_nodes(store):
 
 
 @pytest.mark.compatibility
-def test_below_level_8_only_a_node_without_labels_starts(store, monkeypatch):
+def test_below_level_8_no_node_starts(store, monkeypatch):
     with monkeypatch.context() as old:
         old.setattr(MetadataMachine, "level_known", NODES_LEVEL)
         cluster = store.stack.enter_context(open_cluster_blocking(voters=1))
@@ -198,4 +193,3 @@ def test_below_level_8_only_a_node_without_labels_starts(store, monkeypatch):
     with pytest.raises(Rejected, match=r"need feature level 8.* is at 7.*upgrade raise") as caught:
         ring.start("a")
     assert caught.value.reason == "level"
-    ring.join("a", on=Disk(), has_data=False)

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import threading
-from functools import partial
-
 import anyio
 import pytest
 
 from tests.node.stores import KEYS, SOON_S, open_stores
-from trex_paxos import open_node, open_node_blocking
+from trex_paxos.core.metadata.nodes.view import holder_key
 from trex_paxos.core.metadata.plans import failure_key
 from trex_paxos.node import NotAcknowledged, NotCurrent
 from trex_paxos.node.lease import NodeLease
@@ -62,15 +59,15 @@ async def test_a_lost_lease_is_followed_by_a_return_in_the_same_block(stores, cl
 
 async def test_an_old_disk_is_no_source_after_the_node_has_run_on_a_new_one(stores, caplog):
     await stores.serve(*"ab")
-    await stores.serve("c", disk="first")
+    await stores.serve("c")
     await stores.put_all("a", "old")
     await stores.stop("c")
     first = stores.disks[stores.id("c")]
-    await stores.serve("c", has_data=False, disk="second")
+    await stores.serve("c", is_empty=True)
     await stores.put_all("a", "new")
     await stores.stop("a", "b", "c")
     stores.disks[stores.id("c")] = first
-    await stores.start("c", has_data=True, disk="first")
+    await stores.start("c")
     with pytest.raises(Behind, match=r"newest writes are at \S+b$"):
         await stores.client.plans.run(stores.id("c"), deadline_s=0)
     assert "node.disk.outdated" in caplog.text
@@ -96,7 +93,7 @@ async def test_a_paused_process_is_no_source_after_another_has_been_the_node(
     monkeypatch.setattr(NodeLease, "grant", paused)
     await cluster.end_lease((await stores.client.member(name)).lease)
     first = stores.nodes.pop("c"), stores.blocks.pop("c"), stores.disks[name]
-    await stores.serve("c", has_data=False)
+    await stores.serve("c", is_empty=True)
     await stores.put_all("a", "new")
     await stores.stop("a", "b", "c")
     stores.nodes["c"], stores.blocks["c"], stores.disks[name] = first
@@ -127,7 +124,7 @@ async def test_a_stale_node_waits_for_a_source_until_the_loss_is_accepted(stores
     with pytest.raises(NotCurrent, match="not a current owner"):
         async with stale.reading(KEYS[0]):
             pass
-    await stores.start("a", has_data=False)
+    await stores.start("a", is_empty=True)
     with pytest.raises(Behind, match=r"newest writes are at \S+b$"):
         await plans.run(stale.name, deadline_s=0)
     assert await plans.accept_loss(stale.name) == (stale.name,)
@@ -147,7 +144,6 @@ async def test_a_write_needs_enough_current_owners(stores):
     with pytest.raises(NotAcknowledged, match="1 of the 2 current owners"):
         await stores.put("c", "key", "value", deadline_s=0.01)
     node = stores.nodes["c"]
-    assert not await node.may_acknowledge("key", node.writers("key"))
     assert "key" not in stores.disks[node.name], "it was not even sent"
     await stores.client.put(f"ring/{stores.name}/min_current", "1")
     assert [each.id for each in await stores.put("c", "key", "value")] == [node.name]
@@ -155,10 +151,11 @@ async def test_a_write_needs_enough_current_owners(stores):
         await plans.why_not_stop(stores.id("z"))
 
 
-async def test_a_node_that_has_died_does_not_let_another_stop(stores, monkeypatch):
+async def test_a_dead_node_without_stamps_does_not_let_another_stop(stores, monkeypatch):
     """Its lease has not ended, so the log still shows it as current."""
     monkeypatch.setattr(may_stop, "RUNNING_S", 1.0)
     await stores.serve(*"abc")
+    await stores.client.delete(holder_key(stores.id("a")))  # an older node writes no such key
     stores.nodes["a"].listener._reports.end()
     assert stores.id("a") in await stores.client.plans.why_not_stop(stores.id("b"))
 
@@ -243,58 +240,16 @@ async def test_a_dead_node_is_removed_by_itself_if_the_ring_is_set_so(stores):
     assert stores.values() == {"value"}
 
 
-async def test_a_start_that_could_lose_data_is_refused(stores, cluster):
-    with pytest.raises(Rejected, match="its ring has no members"):
-        await stores.start("a", has_data=True)
+async def test_a_start_that_could_lose_data_is_refused(stores):
     await stores.client.join(stores.id("plain"))
     with pytest.raises(Rejected, match="members that are not nodes"):
-        await stores.start("a", has_data=False)
+        await stores.start("a")
     with pytest.raises(Rejected, match="exists without a lease"):
         await stores.start("plain")
     await stores.client.leave(stores.id("plain"))
-    await stores.serve("a", has_data=False)
+    await stores.serve("a")
     with pytest.raises(Rejected, match="of another process"):
         await stores.start("a", ttl_ms=1000, deadline_s=5)
-    opened = partial(open_node, stores.id("b"), cluster=cluster.config_path)
-    with pytest.raises(TypeError, match="has_data must be True or False"):
-        async with opened(copy=anyio.sleep, has_data="no"):
-            pass
-    async with opened(copy=lambda *_: None, has_data=False) as node:
-        await stores.client.wait_changed(failure_key(node.name), 0, deadline_s=SOON_S)
-        assert "`async def`" in (await stores.client.get(failure_key(node.name))).value
-
-
-@pytest.mark.trex(voters=1)
-@pytest.mark.usefixtures("trex_cluster")
-def test_nodes_with_threads(trex_client):
-    trex_client.put("ring/replication_factor", "1")
-    disks, threads = {"a": {}, "b": {}}, set()
-
-    def opened(name):
-        def copy(source, ranges):
-            threads.add(threading.current_thread().name)
-            disks[name] |= {key: "copied" for key in disks[source.id] if key in ranges}
-
-        return open_node_blocking(name, copy=copy, has_data=False, ttl_ms=60_000)
-
-    with opened("a") as first:
-        first.wait_current(deadline_s=SOON_S)
-        for key in KEYS:
-            first.write(key, lambda member, key=key: disks[member.id].update({key: "written"}))
-        with pytest.raises(TypeError, match="send must not be `async def`"):
-            first.write("key", anyio.sleep)
-        with pytest.raises(NotAcknowledged, match=r"not at a.*ZeroDivisionError"):
-            first.write("key", lambda _: 1 / 0, deadline_s=0)
-        with opened("b") as second:
-            second.wait_current(deadline_s=SOON_S)
-
-            def ask(member, key):
-                with {"a": first, "b": second}[member.id].reading(key):
-                    return disks[member.id][key]
-
-            values = {second.read(key, partial(ask, key=key)) for key in KEYS}
-            assert values == {"written", "copied"} and "trex-node" not in threads
-        assert second.status == "down" and trex_client.member("b").state == "down"
-        assert not second.may_acknowledge(KEYS[0], second.writers(KEYS[0]))
-    with pytest.raises(TypeError, match="copy must not be `async def`"):
-        open_node_blocking("c", copy=anyio.sleep, has_data=False)
+    node = await stores.start("b", copy=lambda *_: None)
+    await stores.client.wait_changed(failure_key(node.name), 0, deadline_s=SOON_S)
+    assert "`async def`" in (await stores.client.get(failure_key(node.name))).value

@@ -13,7 +13,8 @@ import anyio
 import pytest
 
 from tests.command import Ran
-from tests.node.rings import KEYS, SOON_S, AsyncForm, Disk, error_of, soon
+from tests.node.labels import in_memory_label
+from tests.node.rings import KEYS, SOON_S, AsyncForm, Disk, error_of, in_thread, soon
 from trex_paxos import connect
 from trex_paxos.core.metadata.nodes import restoring, steps
 from trex_paxos.core.metadata.plans import progress_key
@@ -181,28 +182,30 @@ def test_a_paged_copy_shows_progress_and_ends_with_its_plan(store, monkeypatch):
 
 
 @pytest.mark.parametrize("form", ["async"])
-def test_an_asynchronous_copy_is_cancelled_if_nothing_is_deleted(ring):
-    (a,) = ring.serve("a", replicas=1)
+def test_an_asynchronous_copy_is_cancelled_if_nothing_is_deleted(store):
+    (a,) = store.serve("a", replicas=1)
     hangs, began, ended = threading.Event(), threading.Event(), threading.Event()
 
-    async def copy(*_):
+    async def copy(source, ranges):
         if hangs.is_set():
             began.set()
             try:
                 await anyio.sleep_forever()
             finally:
                 ended.set()
+        await in_thread(store.call)(source, "copy", ranges)
 
     def opener(name):
-        return open_node(name, copy=copy, has_data=False, cluster=ring.cluster.config_path)
+        return open_node(name, copy=copy, cluster=store.cluster.config_path, **in_memory_label())
 
-    b = AsyncForm(opener, ring.id("b"))
-    ring.stack.callback(b.close)
-    ring.wait_current(b)
+    b = AsyncForm(opener, store.id("b"))
+    store.nodes[b.name], store.disks[b.name] = b, Disk()
+    store.stack.callback(b.close)
+    store.wait_current(b)
     hangs.set()
-    ring.client.plans.leave(a.name)
+    store.client.plans.leave(a.name)
     assert began.wait(SOON_S)
-    ring.client.plans.cancel(a.name)
+    store.client.plans.cancel(a.name)
     assert ended.wait(SOON_S)
 
 

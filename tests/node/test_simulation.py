@@ -7,7 +7,7 @@ from functools import cache
 
 import pytest
 
-from tests.node.simulation.events import EVENTS, WITH_LABELS, simulate
+from tests.node.simulation.events import EVENTS, simulate
 
 SEEDS = 60
 
@@ -20,7 +20,7 @@ def test_no_write_is_lost_and_all_become_current(seed):
 
 
 def test_the_histories_repeat_and_have_the_hard_cases():
-    wanted = {event.__name__ for event in EVENTS | WITH_LABELS}
+    wanted = {event.__name__ for event in EVENTS}
     wanted |= {"acknowledged", "read", "deleted", "needed consent", "given up", "taken out"}
     wanted |= {"refused", "repeated", "lease revived", "clock stood still", "jumped to a snapshot"}
     wanted |= {f"finished {change}" for change in ("join", "leave", "move", "replace")}

@@ -8,7 +8,7 @@ from collections import Counter
 import msgspec
 import pytest
 
-from tests.node.rings import SOON_S, TTL_MS, Store, opened, soon
+from tests.node.rings import SOON_S, TTL_MS, opened, soon
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.core.metadata.queries import KeptRing
@@ -92,7 +92,7 @@ def test_a_return_costs_the_voters_the_same_in_any_ring(cluster, client, costs, 
     monkeypatch.setattr(faults, "PAUSES_MS", (20,))
     found = {}
     for nodes in (30, 1000):
-        with opened(Store, cluster, client, "async", monkeypatch, f"of {nodes}") as store:
+        with opened(cluster, client, "async", monkeypatch, f"of {nodes}") as store:
             found[nodes] = cost_of_a_return(store, nodes, costs)
     small, large = found.values()
     # It steps down, reads the leader's slot, gets a lease, takes it, and is current.

@@ -146,15 +146,13 @@ def test_with_confirmed_reads_a_node_whose_clock_stands_still_answers_no_old_val
     assert store.get(c, KEY) == "new"
 
 
-@pytest.mark.parametrize("options", [{}, {"has_data": False}], ids=["stamps", "none"])
-def test_a_silence_of_the_voters_is_followed_by_no_copy(store, options, monkeypatch):
+def test_a_silence_of_the_voters_is_followed_by_no_copy(store, monkeypatch):
     clock_s, ahead_s = leases.clock_s, 0
     for module in (leases, node_lease):
         monkeypatch.setattr(module, "clock_s", lambda: clock_s() + ahead_s)
     monkeypatch.setattr(leases, "SLEPT_S", 0.02)
-    store.has_own_versions = bool(options)
-    nodes = a, b, _ = store.serve("abc", **options)
-    gateway = None if options else store.gateway()
+    nodes = a, b, _ = store.serve("abc")
+    gateway = store.gateway()
     store.put(a, KEY, "before")
     rows = [store.row(node) for node in nodes]
     store.calls.clear()
@@ -162,15 +160,10 @@ def test_a_silence_of_the_voters_is_followed_by_no_copy(store, options, monkeypa
     try:
         ahead_s = TTL_MS / 1000
         assert not answers(a, KEY)
-        if options:
-            assert a.status == "down"
-            with pytest.raises(NotAcknowledged, match="does not surely hold its lease"):
-                store.put(a, KEY, "meanwhile", deadline_s=REFUSED_S)
-        else:
-            for writer, reader in ((a, gateway), (gateway, b)):
-                store.put(writer, KEY, writer.name)
-                assert store.get(reader, KEY) == writer.name
-            assert len(store.called("read")) == 6, "each was confirmed"
+        for writer, reader in ((a, gateway), (gateway, b)):
+            store.put(writer, KEY, writer.name)
+            assert store.get(reader, KEY) == writer.name
+        assert len(store.called("read")) == 6, "each was confirmed"
     finally:
         store.cluster.start()
     soon(lambda: all(answers(node, KEY) for node in nodes))
@@ -190,12 +183,10 @@ def test_a_return_waits_for_no_node_that_gets_no_stream(store):
 def test_in_a_mixed_ring_all_write_and_copies_wait_only_for_nodes_without_stamps(
     store, monkeypatch
 ):
-    store.has_own_versions = True
-    a, b, c = store.serve("abc", has_data=False, disk="")
-    store.stop(b, c)
-    b, c = store.join("bc")  # with empty labels, so they copy all
-    for writer, reader in ((a, b), (b, a), (store.gateway(), c)):
-        assert len(store.put(writer, KEY, writer.name)) == 3
+    a, b, c = store.serve("abc")
+    store.without_stamps(a)
+    for version, (writer, reader) in enumerate(((b, c), (store.gateway(), b)), 1):
+        assert len(store.put(writer, KEY, writer.name, version)) == 3
         assert store.get(reader, KEY) == writer.name
     behind, awaited = Driver.behind, set()
 
@@ -206,7 +197,8 @@ def test_in_a_mixed_ring_all_write_and_copies_wait_only_for_nodes_without_stamps
 
     monkeypatch.setattr(Driver, "behind", noting)
     store.stop(c)
-    store.put_all(b, "missed")
+    for key in KEYS:
+        store.put(b, key, "missed", 3)
     store.calls.clear()
     store.cut_off |= {a.name, b.name}
     c = store.start("c")

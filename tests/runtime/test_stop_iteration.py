@@ -72,13 +72,25 @@ def test_a_blocking_copy_that_raises_it_is_called_again(kind):
         calls.append(source.id)
         if len(calls) == 1:
             raise kind
+        with first.answering(source.stamp) as request:
+            pass
+        source.answered(request.answer_stamp)
 
-    with open_cluster_blocking(voters=1) as cluster:
-        options = {"copy": copy, "has_data": False, "cluster": cluster.config_path}
-        with trex_paxos.open_node_blocking("a", ttl_ms=60_000, **options) as first:
-            first.wait_current(deadline_s=SOON_S)
-            with trex_paxos.open_node_blocking("b", ttl_ms=60_000, **options) as second:
-                second.wait_current(deadline_s=SOON_S)
+    def opened(name):
+        saved = [""]
+        return trex_paxos.open_node_blocking(
+            name,
+            copy=copy,
+            load_label=lambda: saved[-1],
+            save_label=saved.append,
+            ttl_ms=60_000,
+            cluster=cluster.config_path,
+        )
+
+    with open_cluster_blocking(voters=1) as cluster, opened("a") as first:
+        first.wait_current(deadline_s=SOON_S)
+        with opened("b") as second:
+            second.wait_current(deadline_s=SOON_S)
     assert calls == ["a", "a"]
 
 

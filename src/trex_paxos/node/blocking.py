@@ -6,7 +6,7 @@ immutable view, and do not wait for the loop.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from inspect import iscoroutinefunction
@@ -67,8 +67,7 @@ class BlockingGateway(Closable):
         version_of: Callable[[Peer], str | bytes | int | None] | None = None,
     ) -> tuple[Member, ...]:
         """As :meth:`Gateway.write`. ``version_of`` and ``send`` run in other threads, for all
-        owners at once. Nothing interrupts them, so give them a timeout. At a node without labels,
-        ``send`` runs in this thread, for one owner after the other."""
+        owners at once. Nothing interrupts them, so give them a timeout."""
         request = write_request(self._position, key, send, version_of, deadline_s, plain)
         members: tuple[Member, ...] = self._carry_out(request)
         return members
@@ -84,8 +83,7 @@ class BlockingGateway(Closable):
             raise permanent(
                 Unavailable(f"{self.name} is closed, so nothing was sent. Open it again")
             )
-        if self._position.carries_stamps:
-            self._thread.check()  # in a forked process, the view would never change again
+        self._thread.check()  # in a forked process, the view would never change again
         barrier = partial(self._position.listener.barrier, BARRIER_S)
         return with_threads(request, partial(self._thread.run, barrier), self._calls)
 
@@ -96,13 +94,13 @@ class BlockingNode(BlockingGateway):
 
     _position: NodePosition
 
-    def __init__(self, thread: LoopThread[Node], load_label: Callable[[], object] | None) -> None:
+    def __init__(self, thread: LoopThread[Node], load_label: Callable[[], object]) -> None:
         super().__init__(thread)
         self._node = thread.value
         self._load_label = load_label
 
     def _label(self) -> str:
-        return "" if self._load_label is None else text_of(self._load_label(), "A label")
+        return text_of(self._load_label(), "A label")
 
     @property
     def status(self) -> NodeStatus | Literal["removed"]:
@@ -135,13 +133,6 @@ class BlockingNode(BlockingGateway):
         """As :meth:`Node.wait_removed`."""
         self._thread.run(self._node.wait_removed)
 
-    def may_acknowledge(self, key: str | bytes, written: Iterable[Member]) -> bool:
-        """As :meth:`Node.may_acknowledge`."""
-        view = self._position.view
-        if self._position.me.must_ask_voters(view):
-            return self._thread.run(lambda: self._node.may_acknowledge(key, written))
-        return not self._position.why_no_acknowledgment(view, key, written)
-
     @contextmanager
     def reading(self, key: str | bytes) -> Iterator[None]:
         """As :meth:`Node.reading`."""
@@ -166,7 +157,7 @@ def open_node_blocking(
     name: str,
     *,
     copy: Callable[[Peer, TokenRanges], object],
-    has_data: bool | None = None,
+    has_data: None = None,
     disk: str = "",
     delete: Callable[[TokenRanges], object] | None = None,
     address: str | None = None,
@@ -205,7 +196,9 @@ def open_node_blocking(
         credentials=credentials,
         deadline_s=deadline_s,
     )
-    return BlockingNode(LoopThread("node", opener), load_label)
+    thread = LoopThread("node", opener)
+    assert load_label is not None  # `open_node` has checked it
+    return BlockingNode(thread, load_label)
 
 
 def open_gateway_blocking(

@@ -27,14 +27,11 @@ class CopyCall:
         self.is_wanted = True
         self.answers = 0
 
-    def peer(self, source: Member, stamp: str, *, carries_stamps: bool) -> Peer:
+    def peer(self, source: Member, stamp: str) -> Peer:
         """Convert ``source`` to the :class:`Peer` that the program's ``copy`` gets. ``stamp`` is
-        the text to send along with the request. Without ``carries_stamps``, return ``source``
-        unchanged.
+        the text to send along with the request.
         """
-        peer = peer_of(source, stamp, carries_stamps=carries_stamps)
-        if not carries_stamps:
-            return peer
+        peer = peer_of(source, stamp)
         return msgspec.structs.replace(_Source(*msgspec.structs.astuple(peer)), _call=self)
 
     def give_up(self, *, may_cancel: bool) -> None:

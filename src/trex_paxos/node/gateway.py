@@ -53,8 +53,7 @@ class Gateway:
         that this owner has stored, or None. Then ``send`` is called for each owner, and must return
         only once that owner has stored the write. Both functions must carry the :class:`Peer`'s
         stamps. A function that raises is called again, until that owner is taken out of the writes.
-        A node without labels passes no ``version_of``. Raises :class:`NotAcknowledged` at the
-        deadline."""
+        Raises :class:`NotAcknowledged` at the deadline."""
         request = write_request(self._position, key, send, version_of, deadline_s, awaited)
         members: tuple[Member, ...] = await with_tasks(request)
         return members

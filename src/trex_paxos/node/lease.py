@@ -94,7 +94,7 @@ class NodeLease:
             # ``holding`` may change these flags without an action, whose outcome would wake the
             # watchers.
             position.wake()
-        is_removed = holding.has_owned and position.name not in view.members
+        is_removed = position.name not in view.members and not view.disk_of(position.name)
         if self._was_held and not holding.is_held and not is_removed:
             why = "its lease has ended, or it was taken out of the writes"
             log(logging.WARNING, "client.member.lost", position.name, why=why)

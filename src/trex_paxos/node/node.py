@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final, Literal
 
 import anyio
 
-from trex_paxos.core.levels import NODES_LEVEL, STAMPS_LEVEL
-from trex_paxos.core.metadata.commands import Member, NodeHold, Reason
+from trex_paxos.core.levels import STAMPS_LEVEL
+from trex_paxos.core.metadata.commands import NodeHold, Reason
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 from trex_paxos.core.metadata.nodes.status import NodeStatus
 from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.request_errors import Behind, Fenced, Rejected
 from trex_paxos.listeners.listener import DeadlineError, Listener, open_listener, replica_of
+from trex_paxos.node.core.labels import NEEDS_STAMPS
 from trex_paxos.node.core.machine import NodeMachine
 from trex_paxos.node.core.process import BegunRead, NodeProcess
 from trex_paxos.node.gateway import START_S, Gateway
@@ -35,8 +36,8 @@ class Node(Gateway):
     opened it. ``client`` and ``listener`` belong to the node, and the program may use them too.
 
     :meth:`write` and :meth:`read` do all that the rules ask of a request from outside. A node that
-    is called by these methods, or by a copy, answers in :meth:`answering`. :meth:`reading` and
-    :meth:`may_acknowledge` are for requests without stamps."""
+    is called by these methods, or by a copy, answers in :meth:`answering`. :meth:`reading` is for
+    a read that carries no stamp."""
 
     _position: NodePosition
 
@@ -49,11 +50,9 @@ class Node(Gateway):
     def status(self) -> NodeStatus | Literal["removed"]:
         """One of "joining", "current", "returning", "down" and "removed", as far as this process
         knows. A node is also "down" while it cannot catch up with a peer's newer view of the ring.
-        A node whose program sends no stamps with its requests is "down" while it does not surely
-        hold its lease.
         """
         position = self._position
-        return position.me.status_in(position.view, position.sure_lease)
+        return position.me.status_in(position.view)
 
     @asynccontextmanager
     async def answering(self, stamp: str | bytes | None) -> AsyncIterator[PeerRequest]:
@@ -80,8 +79,7 @@ class Node(Gateway):
         """
         with self._position.changing() as me:
             me.lose_data()
-        if self._calls.save_label is not None:
-            await self._calls.save_label("")
+        await self._calls.save_label("")
 
     async def wait_current(self, *, deadline_s: float | None = None) -> None:
         """Wait until this node has all its ranges. Raises Behind at the deadline (None: no limit),
@@ -98,24 +96,6 @@ class Node(Gateway):
         """Wait until a plan has removed this node from the ring. The program may then end, and
         delete the node's data."""
         await self._position.until(lambda: self.status == "removed")
-
-    # --- without stamps ---------------------------------------------------------------------
-
-    async def may_acknowledge(self, key: str | bytes, written: Iterable[Member]) -> bool:
-        """True if a write of ``key`` that was sent without ``Peer.stamp`` may be acknowledged.
-        ``written`` are the nodes that have stored the write, as :meth:`writers` returned them
-        before the write was sent. After False, send the write to the :meth:`writers` again, or let
-        the write fail.
-        """
-        position = self._position
-        view = position.view
-        if position.me.must_ask_voters(view):
-            try:
-                await self.listener.barrier(BARRIER_S)
-            except DeadlineError:
-                return False
-            view = position.view
-        return not position.why_no_acknowledgment(view, key, written)
 
     @asynccontextmanager
     async def reading(self, key: str | bytes) -> AsyncIterator[None]:
@@ -143,7 +123,7 @@ async def open_node(
     name: str,
     *,
     copy: Callable[[Peer, TokenRanges], Awaitable[object]],
-    has_data: bool | None = None,
+    has_data: None = None,
     disk: str = "",
     delete: Callable[[TokenRanges], Awaitable[object]] | None = None,
     address: str | None = None,
@@ -178,40 +158,36 @@ async def open_node(
     node notices when the data is gone. Pass ``restored`` if the data was put back from a copy. With
     ``confirm_reads``, no read relies on a clock. ``zone`` and ``weight`` count only for a new node.
 
-    A program that carries no stamps passes ``has_data`` in place of the label: True if the program
-    still has every write that it stored as this node. ``disk`` is a random id that the program
-    keeps with the data. If ``disk`` is given, ``has_data`` does not count if the node has run on
-    another disk since.
+    ``has_data`` and ``disk`` raise ``TypeError``: see "Moving to stamps" in the manual.
 
     ``cluster`` is as for :func:`connect`. ``credentials`` must be those of a writer that may also
     read the stream. The defaults are those of ``connect`` and ``open_listener``. The start waits
     ``deadline_s`` for the voters, and for the lease of a predecessor to end. Raises
     ``DeadlineError``, and Rejected: exists (another process is this node), level (below feature
-    level 8, or 7 without a label), invalid (such as data that the ring does not know).
+    level 8), invalid (such as data that the ring does not know).
     """
-    carries_stamps = _has_label(load_label, save_label, has_data, disk)
+    if has_data is not None or disk:
+        raise TypeError(f"has_data and disk are not supported. {NEEDS_STAMPS}")
+    if load_label is None or save_label is None:
+        raise TypeError("A node needs both load_label and save_label, to know what data it has")
     calls = StoreCalls(
         copy=awaited("copy", copy),
         delete=None if delete is None else awaited("delete", delete),
-        load_label=None if load_label is None else awaited("load_label", load_label),
-        save_label=None if save_label is None else awaited("save_label", save_label),
+        load_label=awaited("load_label", load_label),
+        save_label=awaited("save_label", save_label),
     )
     given = None if attributes is None else dict(attributes)
-    has_all = has_data is not False and not restored
-    hold = NodeHold(name, 0, has_all, True, address, zone, weight, given, disk)
+    hold = NodeHold(name, 0, not restored, True, address, zone, weight, given)
     async with (
         open_listener(cluster, credentials, name=name) as listener,
         connect(cluster, credentials) as client,
     ):
         await listener.wait_ready(deadline_s)
-        await _reach_level(
-            client, listener, STAMPS_LEVEL if carries_stamps else NODES_LEVEL, deadline_s
-        )
+        await _reach_level(client, listener, deadline_s)
         me = NodeProcess(
             name=name,
             cluster=replica_of(listener).cluster_id,
             salt=secrets.token_hex(8),
-            carries_stamps=carries_stamps,
             confirms_reads=confirm_reads,
         )
         await replica_of(listener).nodes.used_rings.build(ring_name_of(listener.state.rings, name))
@@ -238,38 +214,16 @@ async def open_node(
             raise failure
 
 
-def _has_label(load_label: object, save_label: object, has_data: object, disk: object) -> bool:
-    """True if the program keeps a label (a text that is stored with the data and identifies the
-    disk).
-
-    The arguments are those of :func:`open_node`. Raises ``TypeError`` unless the program either
-    keeps a label or passes ``has_data``.
-    """
-    if not isinstance(disk, str):
-        raise TypeError(f"disk must be a text, not {disk!r:.100}")
-    if load_label is None and save_label is None:
-        if has_data is None:
-            raise TypeError("A node needs load_label and save_label, to know what data it has")
-        if not isinstance(has_data, bool):
-            raise TypeError(f"has_data must be True or False, not {has_data!r:.100}")
-        return False
-    if load_label is None or save_label is None:
-        raise TypeError("A node needs both load_label and save_label")
-    if has_data is not None or disk:
-        raise TypeError("The label takes the place of has_data and disk. Leave them out")
-    return True
-
-
-async def _reach_level(client: Client, listener: Listener, level: int, deadline_s: float) -> None:
-    if listener.state.level >= level:
+async def _reach_level(client: Client, listener: Listener, deadline_s: float) -> None:
+    if listener.state.level >= STAMPS_LEVEL:
         return
     # A new cluster may be about to reach the level.
     leader = await client.driver.find_leader(deadline_s)
-    if leader.level < level:
-        nodes = "Nodes with labels" if level == STAMPS_LEVEL else "Nodes"
+    if leader.level < STAMPS_LEVEL:
         raise Rejected(
             Reason.LEVEL,
-            f"{nodes} need feature level {level}, and the cluster is at {leader.level}. Upgrade "
-            "all voters and listeners (`trex upgrade` lists them), then run `trex upgrade raise`",
+            f"Nodes need feature level {STAMPS_LEVEL}, and the cluster is at {leader.level}. "
+            "Upgrade all voters and listeners (`trex upgrade` lists them), then run "
+            "`trex upgrade raise`",
         )
     await listener.wait_applied(leader.applied, deadline_s)

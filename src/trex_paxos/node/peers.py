@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from inspect import isawaitable, iscoroutine
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import msgspec
 
@@ -52,22 +52,20 @@ class PeerRequest:
         return self._stamp
 
 
-def peer_of(member: Member, stamp: str, *, carries_stamps: bool) -> Peer:
+def peer_of(member: Member, stamp: str) -> Peer:
     """Convert ``member`` to the :class:`Peer` that the user's program gets, with the text ``stamp``
-    to send along with the request. Without ``carries_stamps``, return ``member`` unchanged.
+    to send along with the request.
     """
-    if not carries_stamps:
-        return cast("Peer", member)
     return msgspec.structs.replace(Peer(*msgspec.structs.astuple(member)), stamp=stamp)
 
 
-def answer_of(peer: Member, function: str) -> str:
+def answer_of(peer: Peer, function: str) -> str:
     """The stamp (TRex's text on an answer) that the program has passed to ``peer.answered``; "" if
     the request had no stamp.
 
     Raises :class:`MisuseError` if the program's function, named ``function``, has passed none.
     """
-    if not isinstance(peer, Peer) or not peer.stamp:
+    if not peer.stamp:
         return ""
     if not peer._answers:  # noqa: SLF001 - not for the program
         raise MisuseError(

@@ -7,13 +7,12 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
 import anyio
 
-from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.metadata.rings.ring import key_token
@@ -127,13 +126,6 @@ class RingPosition:
         lease = self.lease
         return lease.id if lease is not None and lease.held else 0
 
-    @property
-    def carries_stamps(self) -> bool:
-        """True if the user's program sends stamps, the texts by which nodes compare their views of
-        the ring, with its requests. Always true for a gateway.
-        """
-        return self.me is None or self.me.carries_stamps
-
     @contextmanager
     def watching(self, wake: Callable[[], object]) -> Iterator[None]:
         """A block during which each change of the nodes, the plans or this process calls ``wake``,
@@ -218,11 +210,8 @@ class NodePosition(RingPosition):
         """Check a peer's request by its ``stamp``, the text that TRex sends along, before the
         program touches the data.
 
-        Returns the state to pass to :meth:`end`. Raises :class:`NotCurrent` to refuse the request,
-        and ``TypeError`` if this node's program uses no stamps.
+        Returns the state to pass to :meth:`end`. Raises :class:`NotCurrent` to refuse the request.
         """
-        if not self.me.carries_stamps:
-            raise TypeError("Only a node with load_label and save_label answers stamped requests")
         with self.changing() as me:
             view = self.view
             return me.begin(view, stamp, self.sure_lease)
@@ -235,14 +224,6 @@ class NodePosition(RingPosition):
         """
         with self.changing() as me:
             return me.end(self.view, begun, label)
-
-    def why_no_acknowledgment(
-        self, view: NodeRing, key: str | bytes, written: Iterable[Member]
-    ) -> str:
-        """Why a write of ``key`` that the members ``written`` have stored is not safe to
-        acknowledge yet; "" if safe. See :meth:`NodeProcess.why_no_acknowledgment`.
-        """
-        return self.me.why_no_acknowledgment(view, key, written, self.sure_lease)
 
     def begin_reading(self, key: str | bytes) -> BegunRead:
         """Check that this node may read ``key`` for a request that has no stamp (TRex's text on

@@ -81,7 +81,7 @@ class Request:
 
     def peer(self, call: Call) -> Peer:
         """The argument of the program's function for ``call``."""
-        return peer_of(call.member, call.stamp, carries_stamps=self.position.carries_stamps)
+        return peer_of(call.member, call.stamp)
 
     def end(
         self, action: Call | Barrier, peer: Peer | None, result: object, error: Exception | None
@@ -105,7 +105,7 @@ class Request:
         view = position.view
         if isinstance(machine, Read):
             return machine.step(view, _now_ms(), position.pace)
-        return machine.step(view, _now_ms(), position.lags, position.me, position.sure_lease)
+        return machine.step(view, _now_ms(), position.lags)
 
     def _take(self, ended: Ended) -> None:
         action, peer, result, error, at_ms = ended
@@ -180,7 +180,6 @@ def _fields(position: RingPosition, key: object, deadline_s: object) -> dict[str
         "key": key.encode() if isinstance(key, str) else bytes(key),
         "id": secrets.token_hex(8),
         "ends_ms": _now_ms() + int(1000 * min(deadline_s, DEADLINE_S_MAX)),
-        "carries_stamps": position.carries_stamps,
     }
 
 
@@ -195,16 +194,11 @@ def write_request(
     """Build the request for a write of ``key``. ``send`` and ``version_of`` are as in
     :meth:`Gateway.write`, and ``wrap`` adds checks to each.
 
-    Raises ``TypeError`` unless ``version_of`` is given exactly if the program sends stamps (TRex's
-    texts on requests between nodes), or if a function cannot be called.
+    Raises ``TypeError`` if ``version_of`` is missing, or if a function cannot be called.
     """
-    functions = {"write": wrap("send", send)}
-    if version_of is not None:
-        functions["version"] = wrap("version_of", version_of)
-    if position.carries_stamps and version_of is None:
+    if version_of is None:
         raise TypeError("A write with stamps needs version_of, which asks an owner for its version")
-    if not position.carries_stamps and version_of is not None:
-        raise TypeError("TRex gives versions only to a node with load_label and save_label")
+    functions = {"write": wrap("send", send), "version": wrap("version_of", version_of)}
     return Request(position, Write(**_fields(position, key, deadline_s)), functions, deadline_s)
 
 
@@ -276,9 +270,7 @@ def with_threads(request: Request, barrier: Callable[[], object], threads: CallT
     """Carry out ``request``, whose functions block, and return or raise as :meth:`Request.result`.
     ``barrier`` must wait until the listener has all that the voters have committed.
 
-    If the program sends stamps (TRex's texts on requests between nodes), each call gets a thread,
-    so a call that hangs can be abandoned. Otherwise the calls run in this thread, one after the
-    other.
+    Each call gets a thread, so a call that hangs can be abandoned.
     """
     position, wakes = request.position, SimpleQueue[None]()
     wake = partial(wakes.put, None)
@@ -302,10 +294,8 @@ def with_threads(request: Request, barrier: Callable[[], object], threads: CallT
             if isinstance(last, Succeeded | TimedOut):
                 return request.result(last)
             for action in actions:
-                if isinstance(action, Call | Barrier) and position.carries_stamps:
+                if isinstance(action, Call | Barrier):
                     threads.start(partial(contextvars.copy_context().run, run, action))
-                elif isinstance(action, Call | Barrier):
-                    run(action)
             assert isinstance(last, Sleep)
             position.wake_at(wake, last.slot)
             with suppress(Empty):

@@ -54,14 +54,14 @@ class StoreCalls(NamedTuple):
 
     copy: Callable[[Peer, TokenRanges], Awaitable[object]]
     delete: Callable[[TokenRanges], Awaitable[object]] | None
-    load_label: Callable[[], Awaitable[object]] | None
-    save_label: Callable[[str], Awaitable[object]] | None
+    load_label: Callable[[], Awaitable[object]]
+    save_label: Callable[[str], Awaitable[object]]
 
     async def label(self) -> str:
         """Have the program read the label, the text stored with the data that identifies the disk;
         "" if there is none.
         """
-        return "" if self.load_label is None else text_of(await self.load_label(), "A label")
+        return text_of(await self.load_label(), "A label")
 
 
 class NodeWork:
@@ -167,7 +167,7 @@ class NodeWork:
                 return await self._copy(action)
             case actions.AskPeer(question=question):
                 source = position.view.members[question.source]
-                peer = peer_of(source, question.stamp, carries_stamps=True)
+                peer = peer_of(source, question.stamp)
                 await calls.copy(peer, TokenRanges(question.ranges))
                 return answer_of(peer, "copy")
             case actions.Delete(ranges=ranges) if calls.delete is not None:
@@ -176,7 +176,7 @@ class NodeWork:
                     await calls.delete(ranges)
             case actions.LoadLabel():
                 return await calls.label()
-            case actions.SaveLabel(text=text) if calls.save_label is not None:
+            case actions.SaveLabel(text=text):
                 await calls.save_label(text)
                 if await calls.label() != text:
                     raise ValueError("load_label does not return what save_label was just given")
@@ -226,7 +226,7 @@ class NodeWork:
                 if not is_over(each):
                     calls.append(call := CopyCall())
                     source = position.view.members[each.source]
-                    peer = call.peer(source, each.stamp, carries_stamps=me.carries_stamps)
+                    peer = call.peer(source, each.stamp)
                     me.copies += 1
                     self._tasks.start_soon(copy, call, peer, TokenRanges(each.ranges))
                     await position.until(partial(is_over, each))

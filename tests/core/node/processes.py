@@ -65,12 +65,8 @@ class StampLog(NodeLog):
 
     def me(self, name, **fields):
         """The process that is the live node ``name``."""
-        carries_stamps = name not in self.plain
-        label = self.label(name) if carries_stamps else ""
-        lease = self.row(name).lease
-        return NodeProcess(
-            name, CLUSTER, "salt", carries_stamps, lease=lease, label=label, **fields
-        )
+        lease, label = self.row(name).lease, self.label(name)
+        return NodeProcess(name, CLUSTER, "salt", lease=lease, label=label, **fields)
 
 
 def answer_to(request, stamp=0, *, is_sure=False):
@@ -88,7 +84,7 @@ class Process:
     @classmethod
     def new(cls, log, name, label="", **hold):
         """One that has just been started."""
-        return cls(log, NodeProcess(name, CLUSTER, "salt", name not in log.plain), label, **hold)
+        return cls(log, NodeProcess(name, CLUSTER, "salt"), label, **hold)
 
     @classmethod
     def live(cls, log, name, **options):

@@ -38,11 +38,11 @@ def test_a_node_is_down_while_it_cannot_catch_up_with_a_stamp(has_lease):
     log.expire("c")
     tell(me, old, log.view.stamp)
     me.note_stream(CATCH_UP_MS - 1, **facts)
-    assert me.status_in(old, 0) == "current"
+    assert me.status_in(old) == "current"
     tell(me, old, log.view.stamp + 1)  # newer stamps do not begin the time again
     me.note_stream(1, **facts)
-    assert me.status_in(old, 0) == "down"
-    assert me.status_in(log.view, 0) == "current"
+    assert me.status_in(old) == "down"
+    assert me.status_in(log.view) == "current"
 
 
 def test_a_node_that_follows_the_stream_stays_current_and_asks_nobody():
@@ -50,16 +50,16 @@ def test_a_node_that_follows_the_stream_stays_current_and_asks_nobody():
     process = idle(log)
     tell(process.me, log.view, log.view.stamp + 1)
     process.me.note_stream(10 * TTL_MS, is_following=True, sure_lease=process.me.lease)
-    assert process.me.status_in(log.view, 0) == "current" and process.next(PART) == Wait()
+    assert process.me.status_in(log.view) == "current" and process.next(PART) == Wait()
 
 
 def test_the_status_of_a_node_that_is_not_on_its_lease():
     log = StampLog()
     me = log.me("a")
     log.expire("a")
-    assert me.status_in(log.view, me.lease) == "down"
+    assert me.status_in(log.view) == "down"
     me.is_removed = True
-    assert me.status_in(log.view, me.lease) == "removed"
+    assert me.status_in(log.view) == "removed"
 
 
 @pytest.mark.parametrize(("newer", "status"), [(0, "current"), (1, "down")])
@@ -72,7 +72,7 @@ def test_an_idle_node_asks_a_peer(newer, status):
     peers_view = replace(view, slot=view.slot + newer, stamp=view.stamp + newer)
     process.done(PART, asking, peer.end(peers_view, begun, peer.label))
     cut_off(me, TTL_MS - 1)
-    assert me.status_in(view, 0) == status and process.next(PART) == Wait()
+    assert me.status_in(view) == status and process.next(PART) == Wait()
     cut_off(me, 1)
     assert isinstance(process.next(PART), AskPeer) == (status == "current")
 
@@ -98,7 +98,7 @@ def test_the_answer_to_another_request_does_not_count():
     process.done(PART, process.next(PART), answer_to("another", log.view.slot + 1))
     process.done(PART, Wait(), Failed("the part itself has raised"))
     cut_off(process.me, CATCH_UP_MS)
-    assert process.me.status_in(log.view, 0) == "current" and not process.me.copies
+    assert process.me.status_in(log.view) == "current" and not process.me.copies
 
 
 def test_a_question_and_a_deletion_never_overlap():

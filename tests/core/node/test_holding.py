@@ -18,7 +18,7 @@ PART = "holding"
 def returned(log, name="a", **hold):
     """A process that has taken over the node ``name``, with its disk."""
     log.expire(name)
-    process = Process.new(log, name, "" if name in log.plain else log.label(name), **hold)
+    process = Process.new(log, name, log.label(name), **hold)
     process.until(PART)
     assert process.me.is_working and process.me.row_in(log.view)
     return process
@@ -66,27 +66,12 @@ def test_a_node_returns_as_a_source_only_with_its_own_data(how):
 
 
 def test_a_node_keeps_the_attributes_that_were_set_while_it_ran():
-    log = StampLog(plain="a")
+    log = StampLog()
     process = returned(log, attributes={"load": "0"})
     log.must(c.MemberUpdate("a", attributes={"load": "7"}))
     log.expire("a")
     process.until(PART)
     assert log.row("a").attributes == {"load": "7"} and log.row("a").node.has_data
-
-
-def test_a_program_without_labels_has_its_data_from_its_first_lease_on():
-    log = StampLog(plain="a")
-    process = returned(log, has_data=False)
-    log.report("a")
-    log.expire("a")
-    process.until(PART)
-    assert log.row("a").node.has_data
-    log.expire("a")
-    log.start("a", has_data=False, disk="of another process")
-    log.report("a")
-    log.expire("a")
-    process.until(PART)
-    assert not log.row("a").node.has_data
 
 
 def test_a_process_waits_for_its_predecessor_and_then_looks_at_the_label_again():
@@ -139,10 +124,9 @@ def test_a_refusal_is_repeated_until_the_right_disk_is_there():
 
 
 def test_other_refusals():
-    log = StampLog(plain="e")
+    log = StampLog()
     log.must(c.MemberJoin("d", state="joining"))
     assert Process.new(log, "d").until(PART, Refuse).reason == "exists"
-    assert "no member of its ring" in Process.new(log, "e").until(PART, Refuse).why
 
 
 @pytest.mark.parametrize("was_applied", [True, False])
@@ -196,10 +180,9 @@ def test_a_node_takes_no_new_lease_during_a_deletion():
     assert process.until(PART) == Wait() and not process.me.lease
 
 
-@pytest.mark.parametrize("plain", ["", "ae"])
-def test_a_removed_node_does_not_join_again_but_one_that_was_joining_does(plain):
-    log = StampLog("abcd", plain=plain)
-    removed, joining = returned(log), Process.new(log, "e", has_data=not plain)
+def test_a_removed_node_does_not_join_again_but_one_that_was_joining_does():
+    log = StampLog("abcd")
+    removed, joining = returned(log), Process.new(log, "e")
     log.report("a")
     log.begin("leave", "a")
     log.finish()

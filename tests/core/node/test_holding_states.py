@@ -12,11 +12,9 @@ from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.node.core import holding, holding_states
 from trex_paxos.node.core.actions import AskVoters, Failed, LoadLabel, SaveLabel, Send, Sent
 from trex_paxos.node.core.holding_states import (
-    OWNERSHIPS,
     PHASES,
     STANDINGS,
     Event,
-    Ownership,
     Phase,
     Standing,
     TransitionError,
@@ -24,7 +22,7 @@ from trex_paxos.node.core.holding_states import (
 )
 
 PART = "holding"
-TABLES = {Phase: PHASES, Standing: STANDINGS, Ownership: OWNERSHIPS}
+TABLES = {Phase: PHASES, Standing: STANDINGS}
 LEGAL = {
     "NEW": {"STARTED": "CATCHING_UP"},
     "CATCHING_UP": {"CAUGHT_UP": "TRYING"},
@@ -35,8 +33,6 @@ LEGAL = {
     "STARTING": {"FAULT_FOUND": "KEPT_OUT", "HOLD_APPLIED": "JOINED"},
     "KEPT_OUT": {"FAULT_FOUND": "KEPT_OUT", "HOLD_APPLIED": "JOINED"},
     "JOINED": {"FAULT_FOUND": "JOINED", "HOLD_APPLIED": "JOINED"},
-    "UNSEEN": {"SEEN_AS_OWNER": "OWNER"},
-    "OWNER": {"SEEN_AS_OWNER": "OWNER"},
 }
 
 
@@ -74,7 +70,7 @@ def test_each_event_in_each_state_has_its_transition_or_raises(kind):
 
 
 def test_the_diagram_names_each_state_and_event():
-    names = {each.name for each in (*Phase, *Standing, *Ownership, *Event)}
+    names = {each.name for each in (*Phase, *Standing, *Event)}
     assert {word for word in holding_states.__doc__.split() if word.isupper()} - {"A"} == names
 
 
@@ -142,20 +138,6 @@ def test_a_process_that_has_joined_does_not_forget_it():
     assert process.machine.holding.has_joined
 
 
-def test_a_hold_whose_answer_was_lost_makes_an_owner_that_has_not_joined():
-    log = StampLog()
-    process = successor(log)
-    part = process.machine.holding
-    hold = process.until(PART, Send)
-    assert not part.has_owned
-    log.must(hold.txn)
-    process.done(PART, hold, Failed("no answer"))
-    process.sit_out(PART)
-    for _ in range(2):
-        process.next(PART)
-        assert part.has_owned and not part.has_started
-
-
 def test_the_real_machine_takes_every_row_of_the_tables(monkeypatch):
     taken = set()
 
@@ -169,4 +151,4 @@ def test_the_real_machine_takes_every_row_of_the_tables(monkeypatch):
     test_a_look_at_the_disk_does_not_count_for_the_next_lease()
     test_a_process_that_is_kept_out_has_started_but_joins_only_with_its_hold()
     test_a_process_that_has_joined_does_not_forget_it()
-    assert taken == {*PHASES, *STANDINGS, *OWNERSHIPS}
+    assert taken == {*PHASES, *STANDINGS}

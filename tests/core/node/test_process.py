@@ -6,7 +6,7 @@ import pytest
 
 from tests.core.node.processes import CLUSTER, StampLog
 from trex_paxos.core.metadata.rings.ring import key_token
-from trex_paxos.node.core.process import DATA_GONE, NO_LEASE, RefusalError
+from trex_paxos.node.core.process import DATA_GONE, RefusalError
 from trex_paxos.node.core.stamps import Complaint, StampedRequest, answer_in, request_text
 
 
@@ -98,16 +98,9 @@ def test_a_label_that_has_changed_ends_all_answers(label, why):
         me.begin_reading(log.view, 7, me.lease)
 
 
-def test_without_stamps_a_write_rests_on_the_lease():
-    log = StampLog("abcd", plain="abc")
-    me, key = log.me("a"), log.key_of("abc")
-    owners = log.view.writers(key)
-    assert not me.why_no_acknowledgment(log.view, key, owners, me.lease)
-    assert me.why_no_acknowledgment(log.view, key, owners, 0) == NO_LEASE
-    assert me.why_no_acknowledgment(log.view, key, owners[:2], me.lease) == "it is not at c"
-    assert not me.must_ask_voters(log.view) and log.me("d").must_ask_voters(log.view)
+def test_a_node_that_leaves_asks_the_voters_for_a_read_without_a_stamp():
+    log = StampLog("abcd")
+    me, token = log.me("a"), key_token(log.key_of("abc"))
+    assert not me.begin_reading(log.view, token, me.lease).asks_voters
     log.begin("leave", "a")
-    assert me.must_ask_voters(log.view)
-    assert me.begin_reading(log.view, key_token(key), me.lease).asks_voters
-    log.expire("bc")
-    assert "1 of the 2" in me.why_no_acknowledgment(log.view, key, owners, me.lease)
+    assert me.begin_reading(log.view, token, me.lease).asks_voters

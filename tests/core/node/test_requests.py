@@ -8,7 +8,6 @@ from tests.core.node.processes import CLUSTER, StampLog, answer_to
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.node.core import writing
 from trex_paxos.node.core.calls import Abandon, Barrier, Call, Sleep, Succeeded, TimedOut
-from trex_paxos.node.core.process import NO_LEASE
 from trex_paxos.node.core.read_pace import ReadPace
 from trex_paxos.node.core.reading import Read
 from trex_paxos.node.core.stamps import request_in
@@ -24,15 +23,12 @@ class Request:
 
     def __init__(self, log, kind, sender="gateway", ends_ms=ENDS_MS, lags=None, **fields):
         self.log, self.now_ms, self.lags = log, 0, {} if lags is None else lags
-        self.me = log.me(sender) if sender in log.state.members else None
-        self.sure_lease = self.me.lease if self.me else 0
         self.machine = kind(
             cluster=CLUSTER,
             sender=sender,
             key=log.key_of("abc").encode(),
             id="0" * 16,
             ends_ms=ends_ms,
-            carries_stamps=sender not in log.plain,
             **fields,
         )
         self.calls, self.complaints, self.barrier = {}, [], None
@@ -42,8 +38,8 @@ class Request:
         """Returns the names of the owners that are called, in order."""
         self.now_ms += after_ms
         is_write = isinstance(self.machine, Write)
-        more = (self.lags, self.me, self.sure_lease) if is_write else (self.pace,)
-        *self.actions, self.last = self.machine.step(view or self.log.view, self.now_ms, *more)
+        shared = self.lags if is_write else self.pace
+        *self.actions, self.last = self.machine.step(view or self.log.view, self.now_ms, shared)
         assert isinstance(self.last, Sleep | Succeeded | TimedOut)
         called = []
         for action in self.actions:
@@ -201,15 +197,6 @@ def test_with_an_owner_without_stamps_the_voters_are_asked_after_the_last_answer
     assert write.has_succeeded
 
 
-def test_a_write_without_stamps_needs_the_lease_of_its_node():
-    write = Request(StampLog(plain="a"), Write, "a")
-    write.answer(write.step())
-    assert {(each.kind, each.stamp) for each in write.calls.values()} == {("write", "")}
-    assert write.has_succeeded and write.barrier is None
-    write.sure_lease = 0
-    assert write.why() == NO_LEASE
-
-
 # --- owners that fail
 
 
@@ -356,15 +343,3 @@ def test_the_deadline_of_a_read_says_what_was_missing():
     assert read.why().endswith("confirmed that: an answer is missing from b and c")
     log.expire("abc")
     assert not Request(log, Read).why()
-
-
-def test_a_read_without_stamps_asks_the_owners_in_turn():
-    read = Request(StampLog(plain="a"), Read, "a")
-    asked = ""
-    for _ in range(3):
-        asked += read.step()
-        assert not read.step(), "one at a time"
-        read.fail(asked[-1])
-    assert asked[0] == "a" and sorted(asked) == list("abc") and not read.step()
-    read.answer(read.step(read.last.ms))
-    assert read.has_succeeded

@@ -229,9 +229,9 @@ def test_a_stuck_node_says_what_became_of_its_step_down(is_needed, is_answered):
     process.do(PART, step)
     assert log.status("a") == ("current" if is_needed else "down")
     if is_answered:
-        assert process.me.status_in(old, process.me.lease) == log.status("a")
+        assert process.me.status_in(old) == log.status("a")
     process.do(PART, ReadRing())
-    assert process.me.status_in(old, process.me.lease) == log.status("a")
+    assert process.me.status_in(old) == log.status("a")
 
 
 def test_a_stuck_node_learns_from_the_voters_that_another_has_taken_it_out():
@@ -239,13 +239,4 @@ def test_a_stuck_node_learns_from_the_voters_that_another_has_taken_it_out():
     process, old = stuck(log, "a"), log.view
     log.expire("a")
     process.do(PART, process.next(PART, old))
-    assert process.me.status_in(old, process.me.lease) == "down"
-
-
-def test_a_stuck_node_without_stamps_goes_down_if_a_return_waits_for_it():
-    log = StampLog(plain="a")
-    log.expire("b")
-    log.start("b")
-    process = stuck(log, "a")
-    process.do(PART, process.until(PART, Send))
-    assert log.status("a") == "down"
+    assert process.me.status_in(old) == "down"

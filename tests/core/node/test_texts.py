@@ -173,16 +173,3 @@ def test_only_a_new_node_may_take_over_the_disk_of_one_that_is_down():
     log.ask("replace", "a", successor="b")
     assert not is_taken("b")
     assert log.next().txn.then[-1].key == "ring-plans/a", "e does not join by itself"
-
-
-def test_a_program_without_labels_may_claim_only_the_data_of_a_member():
-    view = StampLog(plain="abc").view
-    for disk in ("", "disk-a", "earlier"):
-        labels.check_claimed_data(view, "a", disk)
-    for ring, name, disk, why in [
-        (view, "a", "disk-b", "of the node 'b'"),
-        (view, "d", "", "is no member of its ring"),
-        (StampLog("").view, "a", "", "its ring has no members"),
-    ]:
-        with pytest.raises(UnknownDataError, match=why):
-            labels.check_claimed_data(ring, name, disk)

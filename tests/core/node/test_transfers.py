@@ -17,7 +17,6 @@ from trex_paxos.node.core.actions import (
     Delete,
     Failed,
     LoadLabel,
-    Send,
     Wait,
 )
 from trex_paxos.node.core.runner import REMOVAL_MS
@@ -97,9 +96,9 @@ def test_a_node_without_a_source_says_so():
     assert "are at b and c" in Process.live(log, "a").until(PART).why
 
 
-@pytest.mark.parametrize(("plain", "awaited"), [("c", "c"), ("a", "bc"), ("abc", "bc")])
-def test_a_copy_waits_for_nodes_without_stamps_and_for_a_source_that_gets_none(plain, awaited):
-    process = returning(StampLog(plain=plain))
+@pytest.mark.parametrize("awaited", ["c", "bc"])
+def test_a_copy_waits_for_nodes_without_stamps(awaited):
+    process = returning(StampLog(plain=awaited))
     question = process.next(PART)
     assert names(question) == awaited and question.slot == process.log.row("a").node.epoch
     process.done(PART, question, (awaited[-1],))
@@ -111,7 +110,7 @@ def test_a_copy_waits_for_nodes_without_stamps_and_for_a_source_that_gets_none(p
 
 @pytest.mark.parametrize("outlives", [True, False])
 def test_a_copy_without_a_stamp_counts_only_if_its_source_outlives_it(outlives):
-    log = StampLog("ab", plain="ab", replication_factor=2)
+    log = StampLog("ab", plain="b", replication_factor=2)
     process = returning(log)
     process.do(PART, process.until(PART, Copy))
     question = process.until(PART, AskApplied)
@@ -121,7 +120,7 @@ def test_a_copy_without_a_stamp_counts_only_if_its_source_outlives_it(outlives):
     process.do(PART, question)
     process.do(PART, process.next(PART))
     assert probe_key("a") not in log.state.config
-    assert isinstance(process.next(PART), Send if outlives else Wait)
+    assert isinstance(process.next(PART), LoadLabel if outlives else Wait)
 
 
 def test_a_fetch_for_a_plan_begins_an_epoch_and_is_given_up_with_its_reason():

@@ -49,8 +49,17 @@ from trex_paxos import open_node
 async def copy(peer, ranges):
     pass
 
+saved = [""]
+
+async def load_label():
+    return saved[-1]
+
+async def save_label(text):
+    saved.append(text)
+
 async def main():
-    async with open_node("store/1", copy=copy, has_data=False, ttl_ms=30_000) as node:
+    label = {"load_label": load_label, "save_label": save_label}
+    async with open_node("store/1", copy=copy, **label, ttl_ms=30_000) as node:
         await node.wait_current()
         print("current", flush=True)
         await asyncio.Event().wait()

@@ -48,7 +48,7 @@ async def test_a_change_in_one_ring_looks_at_no_member_of_another(rings, monkeyp
 
 async def test_asking_for_the_nodes_of_a_ring_holds_up_no_other_request(rings, monkeypatch):
     builds = HeldBuilds(monkeypatch)
-    waiting = asyncio.ensure_future(rings.web.ask("/v1/ring/nodes?key=k&ring=large"))
+    waiting = asyncio.ensure_future(rings.web.ask("/v1/ring/step?do=read&key=k&ring=large", "POST"))
     await until_async(lambda: builds.count)
     assert (await rings.web.ask("/v1/rings")).status == 200
     builds.may_end.set()

@@ -3,7 +3,7 @@
 # ruff: noqa: E501 - one mutant in each line
 from tests.mutants.tree import one
 
-KEYS = "src/trex_paxos/node/http/key_nodes.py"
+KEYS = "src/trex_paxos/node/http/views.py"
 STEPS = "src/trex_paxos/node/http/ring_steps.py"
 ANSWERS = "src/trex_paxos/node/http/answers.py"
 CALLER = "src/trex_paxos/node/http/caller.py"
@@ -12,22 +12,18 @@ ROUTES = "src/trex_paxos/node/http/routes.py"
 TICKETS = "src/trex_paxos/node/http/node_tickets.py"
 WORK = "src/trex_paxos/node/http/work.py"
 STALE = "a_report_of_an_earlier_life_or_of_another_node_does_not_count"
-VOTERS = "nothing_is_answered_without_the_voters"
+VOTERS = "no_work_is_given_without_the_voters"
 SIGHT = "a_caller_must_be_able_to_read_the_whole_ring"
 OLDER_VIEW = "a_copy_stops_a_writer_with_an_older_view"
 NO_STAMP = "a_request_without_a_stamp_asks_the_voters"
 GONE = "a_node_whose_data_is_gone_answers_nothing_and_copies_again"
 FAILS = "an_owner_that_fails_is_taken_out_and_returns"
 
-_WITHOUT_STAMPS = (
-    ("old-readers", "who is current is linearizable", KEYS, "await watch.reach(about, anyio.current_time() + about.wait_s)", "pass", VOTERS),
-    ("too-few", "a write needs enough current owners", KEYS, "enough=not too_few", "enough=True", "after_a_power_failure_only_those_that_were_current_last_are_sources"),
-    ("no-epoch", "a writer is named with its epoch", KEYS, "state_of_node(member).epoch)", "0)", "a_write_is_not_acknowledged_if_an_owner_has_begun_a_return_since"),
+_WORK = (
     ("key-sight", "the nodes of a key need the right to read the ring", KEYS, "access.need(*ring_needs(listener, ring))", "pass", SIGHT),
+    ("no-stamps", "a node without stamps gets no work, and keeps its data", WORK, "if not view.carries_stamps(view.members[self._node.name]):", "if False:", "a_node_without_stamps_is_told_how_to_move_and_loses_nothing"),
     ("any-caller", "work needs the right to write the node", ROUTES, 'self._sender.check(Txn((), (NodeUpdate(about.id, "current"),)), caller)', "pass", "a_caller_that_may_not_write_a_node_neither_holds_nor_reports"),
-    ("unknown-data", "data that the ring does not know is refused", HOLD, "new.has_data is not False and not", "new.has_data is None and not", "data_that_the_ring_does_not_know_is_refused"),
     ("any-ticket", "a ticket is of one node and lease", TICKETS, "(ticket.name, ticket.lease) != (name, report.lease)", "False", STALE),
-    ("all-copied", "only reported copies count", TICKETS, 'dict.fromkeys(report.copied, "")', 'dict.fromkeys(offered, "")', "a_copy_that_is_not_reported_is_asked_of_another_source"),
     ("old-work", "work is decided from a linearizable view", WORK, "await node.ask_voters()", "pass", VOTERS),
     ("work-sight", "work needs the right to read the ring", CALLER, 'self._access.need(prefix, f"the whole ring of {self.name!r}")', "pass", SIGHT),
     ("any-lease", "only the node's lease reports", CALLER, " and row.lease == lease", "", STALE),
@@ -52,8 +48,8 @@ _WITH_STAMPS = (
     ("unlabelled-work", "a node without its label goes down", WORK, "me.show_label(report.label, report.lease)", "pass", GONE),
     ("second-label", "a repeated hold gives no label for lost data", HOLD, "if is_first_epoch and (", "if True or (", GONE),
     ("old-label", "a deletion needs a fresh label", WORK, "            self._is_label_fresh = False\n", "", "nothing_is_deleted_by_a_label_from_before_a_wait"),
-    ("restored", "restored data does not count", HOLD, " and not new.restored", "", "a_hold_judges_the_label"),
-    ("level", "a label needs its feature level", HOLD, "if new.label is not None and (level", "if False and (level", "a_hold_judges_the_label"),
+    ("restored", "restored data does not count", HOLD, "0, not new.restored,", "0, True,", "a_hold_judges_the_label"),
+    ("level", "a label needs its feature level", HOLD, "if (level", "if False and (level", "a_hold_judges_the_label"),
     ("no-version", "a write is told the stored versions", STEPS, "result.stamp, _now_ms(), version)", "result.stamp, _now_ms())", "a_write_is_newer_than_one_that_has_failed"),
     ("silent-voters", "voters that do not answer confirm nothing", STEPS, "machine.failed(barrier.id, str(error),", 'machine.answered(barrier.id, "",', "one_ring_has_programs_with_and_without_stamps"),
     ("other-key", "a ticket is of one key", STEPS, "(ticket.ring, machine.key,", "(ticket.ring, key,", "bad_tickets_are_refused"),
@@ -61,6 +57,6 @@ _WITH_STAMPS = (
 
 MUTANTS = tuple(
     one(f"http-node-{name}", rule, file, old, new, f"node/http/{tests}.py::test_{test}")
-    for tests, edits in (("test_nodes", _WITHOUT_STAMPS), ("test_stamped_nodes", _WITH_STAMPS))
+    for tests, edits in (("test_nodes", _WORK), ("test_stamped_nodes", _WITH_STAMPS))
     for name, rule, file, old, new, test in edits
 )

@@ -16,8 +16,6 @@ RUNNER = "src/trex_paxos/node/core/runner.py"
 
 TEST = "node/test_guarantees.py::test_"
 WRITE = TEST + "a_write_is_acknowledged_only_when_all_live_owners_have_it"
-MAY = TEST + "may_acknowledge_needs_all_live_owners_and_enough_of_them"
-LEAVER = TEST + "a_node_that_leaves_acknowledges_nothing_once_its_plan_has_finished"
 OWN = TEST + "a_node_answers_only_for_its_own_keys"
 RETURNING = TEST + "a_returning_node_answers_no_read"
 DELETED = TEST + "a_read_fails_if_the_deletion_of_its_key_has_begun_meanwhile"
@@ -48,38 +46,6 @@ MUTANTS = (
         "            request.end(action, peer, None, error)\n        else:",
         "            request.end(action, peer, error, None)\n        else:",
         WRITE + "[blocking]",
-    ),
-    one(
-        "node-shell-may-always",
-        "may_acknowledge says no to a write that an owner lacks",
-        NODE,
-        "return not position.why_no_acknowledgment(view, key, written)",
-        "return True",
-        MAY + "[async]",
-    ),
-    one(
-        "node-shell-blocking-may-always",
-        "may_acknowledge says no to a write that an owner lacks",
-        BLOCKING,
-        "return not self._position.why_no_acknowledgment(view, key, written)",
-        "return True",
-        MAY + "[blocking]",
-    ),
-    one(
-        "node-shell-leaver-acknowledges",
-        "a node that leaves asks the voters before it acknowledges",
-        NODE,
-        "if position.me.must_ask_voters(view):",
-        "if False:",
-        LEAVER + "[async]",
-    ),
-    one(
-        "node-shell-blocking-leaver-acknowledges",
-        "a node that leaves asks the voters before it acknowledges",
-        BLOCKING,
-        "if self._position.me.must_ask_voters(view):",
-        "if False:",
-        LEAVER + "[blocking]",
     ),
     one(
         "node-shell-version-dropped",
@@ -178,7 +144,7 @@ MUTANTS = (
         LEASE,
         ", on_revival=position.wake)",
         ")",
-        SILENCE + "[blocking-none]",
+        SILENCE + "[blocking]",
     ),
     one(
         "node-shell-does-not-confirm",
@@ -241,8 +207,8 @@ MUTANTS = (
         "node-shell-restored-is-source",
         "a disk that was put back from a copy is no source",
         NODE,
-        " and not restored",
-        "",
+        "0, not restored,",
+        "0, True,",
         "node/test_labels.py::test_an_older_disk_of_the_same_node_is_no_source[blocking-restored]",
     ),
     # --- copying and deleting
@@ -250,8 +216,8 @@ MUTANTS = (
         "node-shell-copy-unanswered",
         "a function must pass on the stamp of its answer",
         PEERS,
-        "    if not isinstance(peer, Peer) or not peer.stamp:",
-        "    if not isinstance(peer, Peer) or not peer._answers:",
+        "    if not peer.stamp:",
+        "    if not peer._answers:",
         MISUSE + "a_function_that_does_not_pass_on_the_stamp_of_its_answer[blocking]",
         dies_of="NotAcknowledged",
     ),

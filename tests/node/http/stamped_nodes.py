@@ -1,20 +1,34 @@
 """A small store with stamps that uses only the routes, as docs/add-ons/ring-over-http.md says.
 
-Its nodes call each other in memory. So they can share a ring with nodes of ``open_node``, and with
-those of ``http_nodes``, which have no stamps.
+Its nodes call each other in memory. So they can share a ring with nodes of ``open_node``.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from contextlib import AsyncExitStack, asynccontextmanager
 from urllib.parse import quote
 
 import anyio
 
-from tests.node.http.http_nodes import HttpStore, keep_newer, rows_in
 from tests.node.stores import SOON_S
 from trex_paxos import open_node
+from trex_paxos.core.metadata.nodes.view import holder_key
+
+
+def is_in(key, ranges):
+    token = int.from_bytes(hashlib.blake2b(b"trex key\0" + key.encode()).digest()[:8], "big")
+    return any(int(first) <= token <= int(last) for first, last in ranges)
+
+
+def rows_in(disk, ranges):
+    return {key: row for key, row in disk.items() if is_in(key, ranges)}
+
+
+def keep_newer(disk, rows):
+    for key, row in rows.items():
+        disk[key] = max(row, disk.get(key, row))
 
 
 def body_of(answer):
@@ -76,6 +90,12 @@ class StampedNode:
                 pass
         return self.last
 
+    async def status_after_turns(self):
+        """Its status after more turns than a return takes, in which it copies nothing."""
+        for _ in range(8):
+            self.last, self.answers = (await self.ask()).json, []
+        return self.last["status"]
+
     async def work(self):
         """Until its lease ends. A change that does not wake the request fails the test."""
         while (answer := await self.ask("10m")).status != 404:
@@ -115,25 +135,14 @@ class PythonNode:
         return result, begun.answer_stamp
 
 
-class OldStore(HttpStore):
-    """The nodes without stamps in ``store``."""
-
-    def __init__(self, store):
-        super().__init__(store.stores, store.web)
-        self.store = store
-
-    async def copy(self, source):
-        rows, _ = await self.store.call(source | {"stamp": ""}, "copy", source["ranges"])
-        return rows
-
-
 class StampedStore:
     """The nodes with stamps in the ring of ``stores``, and a gateway that steps at ``gateway``."""
 
     def __init__(self, stores, web, gateway):
         self.stores, self.web, self.gateway, self.disks = stores, web, gateway, stores.disks
         self.nodes, self.python, self.labels = {}, {}, {}
-        self.old = OldStore(self)
+        self.old = set()
+        """The nodes that count as older ones, without stamps."""
         self.full, self.hung = set(), set()
         """The nodes that store no write, and those that never answer."""
         self.blocks = AsyncExitStack()
@@ -163,7 +172,7 @@ class StampedStore:
         await self.gateway.listener.barrier(SOON_S)
         return nodes
 
-    async def serve_in_python(self, short):
+    async def serve_in_python(self, short, **options):
         name = self.stores.id(short)
         disk = self.disks[name] = {}
 
@@ -176,7 +185,7 @@ class StampedStore:
         async def save_label(text):
             self.labels[name] = text
 
-        options = {"cluster": self.stores.cluster.config_path, "ttl_ms": 60_000}
+        options |= {"cluster": self.stores.cluster.config_path, "ttl_ms": 60_000}
         block = open_node(name, copy=copy, load_label=load_label, save_label=save_label, **options)
         node = await self.blocks.enter_async_context(block)
         self.python[name] = PythonNode(self, node)
@@ -190,7 +199,7 @@ class StampedStore:
                     node.task.result()
             return is_so()
 
-        await self.old.until(has_ended)
+        await self.stores.until(has_ended)
 
     def pause(self, node):
         """Let the test take the turns of ``node`` from now on."""
@@ -202,6 +211,17 @@ class StampedStore:
         for node in [self.nodes.pop(self.stores.id(short)) for short in shorts]:
             self.pause(node)
             await self.web.delete(f"leases/{node.lease}")
+
+    async def without_stamps(self, node):
+        """Let ``node`` do no more work, and look as if a listener of 0.13.0 had held it without a
+        label."""
+        self.pause(node)
+        self.old.add(node.name)
+        await self.stores.client.delete(holder_key(node.name))
+        await self.gateway.listener.barrier(SOON_S)
+
+    async def row(self, short):
+        return (await self.web.get(f"members/{quote(self.stores.id(short), safe='')}")).json
 
     def wipe(self, short):
         self.disks[self.stores.id(short)].clear()
@@ -226,11 +246,11 @@ class StampedStore:
         name = request["id"]
         if name in self.hung:
             await anyio.sleep_forever()
+        if name in self.old and not request["stamp"]:
+            return self.touch(name, kind, body, request.get("version")), ""
         if node := self.nodes.get(name) or self.python.get(name):
             return await node.answer(request, kind, body)
-        if request["stamp"] or not self.old.answers(request):
-            raise ConnectionError("nobody listens")
-        return self.touch(name, kind, body, request.get("version")), ""
+        raise ConnectionError("nobody listens")
 
     async def call_peer(self, peer, kind, body):
         request = {"id": peer.id, "lease": peer.lease, "stamp": peer.stamp}
@@ -301,4 +321,3 @@ async def open_stamped(stores, web, gateway):
             yield store
         finally:
             await store.stop(*(name.partition("/")[2] for name in store.nodes))
-            await store.old.close()

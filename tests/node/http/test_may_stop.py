@@ -33,17 +33,15 @@ async def why_not_stop(store, short):
 
 
 async def test_each_kind_of_node_shows_that_it_works_to_callers_at_once(store):
-    await store.serve("a")
-    await store.old.serve("b")
+    await store.serve("a", "b")
     await store.serve_in_python("c")
     assert await asyncio.gather(*(why_not_stop(store, each) for each in "abcabc")) == [""] * 6
 
 
 async def test_an_open_request_for_work_is_no_sign_of_work(store, monkeypatch):
-    await store.old.serve(*"abc")
-    node = store.old.nodes[store.stores.id("a")]
-    node.task.cancel()
-    node.task = None
+    await store.serve(*"abc")
+    node = store.nodes[store.stores.id("a")]
+    store.pause(node)
     open_request = asyncio.create_task(node.ask("10m"))
     monkeypatch.setattr(may_stop, "RUNNING_S", 0.5)
     assert f"No sign of work within 0.5 s from {node.name}" in await why_not_stop(store, "b")

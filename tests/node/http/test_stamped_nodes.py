@@ -46,8 +46,6 @@ async def secure(cluster, tmp_path_factory):
 @pytest.fixture
 async def store(cluster, web, reads):
     async with open_stores(cluster, f"ring-{next(_numbers)}") as stores:
-        # A busy machine must not get a node reported.
-        await stores.client.put(f"ring/{stores.name}/report_after_ms", "60000")
         await reads.listener.barrier(SOON_S)
         async with open_stamped(stores, web, reads) as made:
             yield made
@@ -96,7 +94,7 @@ async def test_the_store_serves_while_the_voters_are_away(store, cluster, secure
     nodes = await store.serve(*"abc")
     nodes[0].answers_at = holding(cluster, secure, Grant("w", "writer"))
     await store.put("k", "before")
-    before = await store.old.row("a")
+    before = await store.row("a")
     for each in (secure, store.gateway):
         await each.listener.barrier(SOON_S)
     await cluster.stop(1)
@@ -110,7 +108,7 @@ async def test_the_store_serves_while_the_voters_are_away(store, cluster, secure
         await cluster.start(1)
         await store.web.grant()
     assert (await store.web.post(renewal)).status == 200
-    after = await store.old.row("a")
+    after = await store.row("a")
     assert (after["lease"], after["node"]) == (before["lease"], before["node"])
 
 
@@ -165,14 +163,9 @@ async def test_one_ring_has_nodes_in_python_and_over_http(store):
 
 
 async def test_one_ring_has_programs_with_and_without_stamps(store, monkeypatch):
-    await store.serve("a")
-    await store.old.serve("b")
-    await store.stores.serve("c")
-    await store.gateway.listener.barrier(SOON_S)
+    _, b = await store.serve("a", "b")
+    await store.without_stamps(b)
     await store.put("k", "1")
-    await store.old.stop("b")
-    await store.stores.stop("c")
-    await store.old.serve("b", has_data=False)
     await store.stop("a")
     store.wipe("a")
     await store.serve("a")
@@ -221,13 +214,12 @@ async def test_an_owner_that_fails_is_taken_out_and_returns(store, client, monke
 
 
 async def test_a_node_steps_down_and_an_operator_holds_one_out(store, client):
-    await store.serve(*"ab")
-    (old,) = await store.old.serve("c")
-    store.old.kill("c")
+    *_, c = await store.serve(*"abc")
+    store.pause(c)
     held = faults.Fault("ann", "a new disk", is_held=True)
-    await client.put(faults.fault_key(old.name), msgspec.json.encode(held))
-    assert (await old.ask()).error == ENDED, "the only way down that 0.3.0 has told it of"
-    refused = await old.hold(has_data=True)
+    await client.put(faults.fault_key(c.name), msgspec.json.encode(held))
+    assert (await c.ask()).error == ENDED
+    refused = await c.hold()
     assert refused.error == NOT_NOW and "a new disk" in refused.json["message"]
     a = store.nodes[store.stores.id("a")]
     store.pause(a)
@@ -271,8 +263,12 @@ async def test_a_copy_stops_a_writer_with_an_older_view(store, secure, cluster, 
     store.pause(b)
     store.wipe("c")
     with stuck(secure, store), stuck(store.gateway, store):
-        c = await (store.start("c") if has_stamps else store.old.start("c"))
-        await c.turns_until(is_current)
+        c = await store.start("c")
+        if has_stamps:
+            await c.turns_until(is_current)
+        else:  # the requests for copies that an older node makes
+            for source in (a, b):
+                await source.answer({"lease": source.lease}, "copy", [])
         a.answers_at = b.answers_at = holding(cluster, secure, Grant("w", "writer"))
         assert not await store.calls_after_versions("k"), "the write would not go to c"
 
@@ -283,7 +279,7 @@ async def test_a_node_that_deletes_has_heard_of_the_view_that_lets_it(store):
     await a.turns_until(is_current)
     await store.serve("d")
     await a.turns_until(lambda work: work["delete"])
-    assert a.heard >= (await store.old.row("d"))["node"]["since_slot"]
+    assert a.heard >= (await store.row("d"))["node"]["since_slot"]
 
 
 async def test_a_read_is_never_sure_and_a_request_is_for_one_process(store):
@@ -354,11 +350,10 @@ async def test_a_hold_judges_the_label(store, monkeypatch):
     label = a.label
     await store.stop("a")
     a = await store.start("a", restored=True)
-    assert a.label != label and not (await store.old.row("a"))["node"]["has_data"]
+    assert a.label != label and not (await store.row("a"))["node"]["has_data"]
     assert (await a.hold(lease=a.lease, label=label, restored=True)).status == 200, "a repetition"
     await a.turns_until(is_current)
-    for fields in ({"has_data": False}, {"disk": "d"}, {"label": None}):
-        assert (await store.node("c").hold(**fields)).error == INVALID
+    assert (await store.node("c").hold(label=None)).error == INVALID
     monkeypatch.setattr(hold, "STAMPS_LEVEL", STAMPS_LEVEL + 100)
     assert (await store.node("c").hold()).error == (409, "level")
 
@@ -408,7 +403,6 @@ async def test_bad_tickets_are_refused(store):
         a.last["ticket"],
         changed(ticket, "ring", to="other"),
         changed(ticket, "write", "cluster", to=b"other"),
-        changed(ticket, "write", "carries_stamps", to=False),
         changed(ticket, "write", "voters", "failures", to=-9),
         changed(changed(ticket, "write", "owners", to={}), "write", "count", to=most),
     ):

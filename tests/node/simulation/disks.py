@@ -19,9 +19,6 @@ class Row(NamedTuple):
 class Disk:
     rows: dict[str, Row] = field(default_factory=dict)
     label: str = ""
-    """TRex's label, or the id that a program without stamps has given it."""
-    was_current: bool = False
-    """What a program without stamps passes as ``has_data``."""
     is_restored: bool = False
     """Whether its operator passes ``restored``."""
     wipes: int = 0
@@ -39,6 +36,6 @@ class Disk:
             self.rows[key] = row
 
     def wipe(self) -> None:
-        self.rows, self.label, self.was_current, self.is_restored = {}, "", False, False
+        self.rows, self.label, self.is_restored = {}, "", False
         self.node, self.heir, self.removed_slot = "", "", 0
         self.wipes += 1

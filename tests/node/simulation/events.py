@@ -20,7 +20,6 @@ from trex_paxos.node.core.versions import version_after
 
 SHAPES = ((3, 2), (2, 1), (3, 1), (2, 2))
 """The replication factor and ``min_current``. Seeds take them in turn."""
-PROGRAMS = ("stamps", "stamps", "mixed", "stamps", "old")
 TURNS = 220
 """How many requests and events a history has."""
 KINDS = ("version", "write", "read", "copy")
@@ -43,9 +42,8 @@ class History:
         self.backups: dict[str, Disk] = {}
         self._repairs: list[Callable[[], object]] = []
         self._keys = KEYS[: chance.choice((2, len(KEYS)))]
-        events = EVENTS | (WITH_LABELS if world.programs == "stamps" else {})
         self._events = {
-            event: chance.choice((0, 0, weight, 3 * weight)) for event, weight in events.items()
+            event: chance.choice((0, 0, weight, 3 * weight)) for event, weight in EVENTS.items()
         }
         self._events[start] = 2 + sum(self._events.values()) / 5
 
@@ -100,8 +98,6 @@ class History:
             requests.append(partial(sender.read, key, deadline_ms))
         if is_node and world.confirming != "gateways":
             requests.append(partial(sender.program.read_here, key))
-        if is_node and not world.gives_versions:
-            requests.append(partial(sender.program.write_by_hand, key))
         world.tasks.start(chance.choice(requests)(), sender)
 
 
@@ -249,7 +245,7 @@ def _mount_for_a_while(history: History, name: str, disk: Disk) -> None:
             _mount(world, name, own)
             world.start(name)
 
-    if world.programs == "stamps" and history.chance.random() < 0.4:
+    if history.chance.random() < 0.4:
         world.disks[name], world.may_need_consent = disk, True  # under the running process
     else:
         _mount(world, name, disk)
@@ -449,23 +445,19 @@ EVENTS = {
     hold_out: 0.5,
     set_min_current: 0.3,
     remove_the_dead: 0.5,
-}
-"""How often each event happens, compared with the others."""
-WITH_LABELS = {
     wipe: 0.5,
     mount_foreign_disk: 0.4,
     swap_disks: 0.3,
     back_up_or_restore: 1,
     rename: 1,
 }
-"""The events that a store survives only if all its programs carry stamps and keep labels."""
+"""How often each event happens, compared with the others."""
 
 
 def simulate(seed: int) -> Counter[str]:
     """Run the history of ``seed``, and return how often each case has occurred."""
-    with opened(seed, *SHAPES[seed % len(SHAPES)], PROGRAMS[seed % len(PROGRAMS)]) as world:
-        if world.programs == "stamps":
-            world.confirming = world.chance.choice(("", "", "", "nodes", "gateways"))
+    with opened(seed, *SHAPES[seed % len(SHAPES)]) as world:
+        world.confirming = world.chance.choice(("", "", "", "nodes", "gateways"))
         for name in NAMES[: world.chance.randint(1, 5)]:
             world.start(name)
         world.settle()

@@ -22,16 +22,10 @@ if TYPE_CHECKING:
 DEADLINE_MS = 10_000
 
 
-def own_version(value: int) -> str:
-    """The version that a program gives without TRex's help. Values rise as writes begin."""
-    return f"{value:08}"
-
-
 class Gateway:
     """The process ``name``, whose listener begins at ``slot``."""
 
     me: NodeProcess | None = None
-    sure_lease = 0
 
     def __init__(self, world: World, name: str, slot: int, *, confirms: bool) -> None:
         self.world = world
@@ -61,10 +55,10 @@ class Gateway:
             nonlocal slot
             if not write.version:
                 slot = listener.view.slot
-            return write.step(listener.view, self.now_ms, self._lags, self.me, self.sure_lease)
+            return write.step(listener.view, self.now_ms, self._lags)
 
         def row() -> Row:
-            return Row(write.version if world.gives_versions else own_version(value), value)
+            return Row(write.version, value)
 
         last, _ = await self._run_request(write, step, row)
         if not isinstance(last, Succeeded):
@@ -94,7 +88,6 @@ class Gateway:
             "key": key.encode(),
             "id": self.world.chance.randbytes(8).hex(),
             "ends_ms": self.now_ms + deadline_ms,
-            "carries_stamps": self.me is None or self.me.carries_stamps,
         }
 
     async def _run_request(
@@ -117,7 +110,7 @@ class Gateway:
                     request = Request(action.kind, action.stamp, key, row())
                     answer = await world.network.call(self.name, action.member.id, request)
                     answers[action.id] = answer
-                    found = answer.rows.get(key) if world.gives_versions else None
+                    found = answer.rows.get(key)
                     version = "" if found is None else found.version
                     machine.answered(action.id, answer.stamp, self.now_ms, version)
                     if answer.stamp and self.me is not None:

@@ -41,15 +41,12 @@ class Process(Gateway):
 
     me: NodeProcess
 
-    def __init__(self, world: World, name: str, *, carries_stamps: bool) -> None:
+    def __init__(self, world: World, name: str) -> None:
         confirms = world.confirming == "nodes"
         super().__init__(world, name, world.view.slot, confirms=confirms)
         disk, salt = world.disks[name], world.chance.randbytes(8).hex()
         hold = c.NodeHold(name, 0, not disk.is_restored, True, zone=world.chance.choice("xyz"))
-        if not carries_stamps:
-            disk.label = disk.label or salt
-            hold = c.NodeHold(name, 0, disk.was_current, True, zone=hold.zone, disk=disk.label)
-        self.me = NodeProcess(name, CLUSTER, salt, carries_stamps, confirms)
+        self.me = NodeProcess(name, CLUSTER, salt, confirms)
         self.machine = NodeMachine(self.me, hold, TTL_MS, deletes=True)
         self.program = Program(self)
         self.lease: Lease | None = None
@@ -91,11 +88,8 @@ class Process(Gateway):
 
     def lose_data(self) -> None:
         disk = self.program.disk
-        label = disk.label
         disk.wipe()
         self._shown = Shown(disk, disk.wipes)
-        if not self.me.carries_stamps:
-            disk.label = label
         self.me.lose_data()
         self.listener.wake()
 
@@ -126,10 +120,7 @@ class Process(Gateway):
         row = me.row_in(self.listener.view)
         if not holding.lease:
             self.lease = None
-        if row is not None and me.is_working:
-            self.has_started = True
-            self.program.disk.was_current |= row.state == "up"
-        elif holding.has_started and not holding.is_held:
+        if (row is not None and me.is_working) or (holding.has_started and not holding.is_held):
             self.has_started = True
 
     async def _carry_out(self, part: Part, action: actions.Action) -> actions.Outcome:
@@ -169,7 +160,7 @@ class Process(Gateway):
         if part is machine.holding:
             world.judge.shown[me.lease] = self._shown
             world.refused.pop(self.name, None)
-        if part is machine.fitness and (me.fault or (me.stuck_ms and not me.carries_stamps)):
+        if part is machine.fitness and me.fault:
             self._own_choices.append(txn)
         is_by_report = part in (machine.fitness, machine.reporting) and txn not in self._own_choices
 

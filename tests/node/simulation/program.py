@@ -1,4 +1,4 @@
-"""The store in a node's process: what ``examples/ring_store.py`` does, or a program of 0.3.0."""
+"""The store in a node's process: what ``examples/ring_store.py`` does."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from tests.node.simulation.disks import KEYS, Disk, Row
-from tests.node.simulation.gateway import own_version
 from tests.node.simulation.network import Answer, Request
 from tests.node.simulation.tasks import sleep
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
@@ -17,8 +16,6 @@ from trex_paxos.node.core.process import RefusalError
 
 if TYPE_CHECKING:
     from tests.node.simulation.process import Process
-
-WRITE_ROUNDS = 3
 
 
 class Program:
@@ -49,8 +46,6 @@ class Program:
         me, listener = process.me, process.listener
         if not request.stamp:
             return await self._answer_without_stamp(request)
-        if not me.carries_stamps:
-            raise ConnectionError("this program knows no stamps")
         try:
             begun = me.begin(listener.view, request.stamp, process.sure_lease)
             rows = await self._use(disk, request)
@@ -83,7 +78,7 @@ class Program:
             begun = me.begin_reading(listener.view, token, process.sure_lease)
         rows = await self._use(disk, request)
         try:
-            me.end_reading(begun, disk.label if me.carries_stamps else "")
+            me.end_reading(begun, disk.label)
         finally:
             if me.fault:
                 listener.wake()
@@ -134,8 +129,7 @@ class Program:
     async def delete(self, ranges: TokenRanges) -> None:
         assert not self._copies, f"{self._name} deletes while it copies"
         me, disk, judge = self._process.me, self.disk, self._world.judge
-        if me.carries_stamps:
-            judge.touched(self._name, me.lease, disk, "deleted")
+        judge.touched(self._name, me.lease, disk, "deleted")
         self._is_deleting = True
         await self._tasks.lag("delete", self._name)
         self._is_deleting = False
@@ -153,24 +147,4 @@ class Program:
             rows = await self._read_by_lease(Request("read", "", key))
             judge.read(self._name, key, rows.get(key), began, self._process.listener.view.slot)
             return True
-        return False
-
-    async def write_by_hand(self, key: str) -> bool:
-        """Write with ``Node.writers`` and ``Node.may_acknowledge``. Returns whether that agreed."""
-        world, process, written = self._world, self._process, []
-        me, listener = process.me, process.listener
-        value, began = next(world.values), world.judge.now()
-        request = Request("write", "", key, Row(own_version(value), value))
-        for _ in range(WRITE_ROUNDS):
-            for member in listener.view.missing(key, written):
-                with suppress(OSError):
-                    await world.network.call(self._name, member.id, request)
-                    written.append(member)
-            with suppress(OSError):
-                if me.must_ask_voters(listener.view):
-                    await listener.barrier()
-                if not me.why_no_acknowledgment(listener.view, key, written, process.sure_lease):
-                    slot = listener.view.slot
-                    world.judge.acknowledged(self._name, key, request.row, began, slot)
-                    return True
         return False

@@ -10,7 +10,9 @@ from tests.node.simulation.gateway import Gateway
 from tests.node.simulation.healing import heal
 from tests.node.simulation.process import Process
 from tests.node.simulation.world import NAMES, World, opened
+from trex_paxos.core.metadata.commands import ConfigDelete, Txn
 from trex_paxos.core.metadata.nodes.status import status_of
+from trex_paxos.core.metadata.nodes.view import holder_key
 from trex_paxos.core.metadata.plans import Plan
 
 KEY = KEYS[0]
@@ -24,17 +26,15 @@ def store(
     replicas: int = 3,
     min_current: int = 2,
     nodes: int = 3,
-    programs: str = "stamps",
     confirming: str = "",
 ) -> Iterator[World]:
-    """A calm store in which each key has a write. After the block, it must heal. In a mixed ring,
-    only the node ``a`` carries no stamps."""
-    with opened(0, replicas, min_current, programs) as world:
+    """A calm store in which each key has a write. After the block, it must heal."""
+    with opened(0, replicas, min_current) as world:
         world.confirming = confirming
         world.set("tokens_per_weight", 8)
         world.set("spread", "none")
         for name in NAMES[:nodes]:
-            world.start(name, carries_stamps=name != "a" if programs == "mixed" else None)
+            world.start(name)
         world.settle()
         assert world.write_all(world.running["a"]) == len(KEYS)
         world.seen.clear()
@@ -89,8 +89,10 @@ def read_here(world: World, process: Process) -> int:
     return world.end(world.begin(process, map(process.program.read_here, KEYS)))
 
 
-def write_by_hand(world: World, process: Process) -> int:
-    return world.end(world.begin(process, map(process.program.write_by_hand, KEYS)))
+def without_stamps(world: World, names: Iterable[str]) -> None:
+    """Until their next start, these nodes count as older ones, and get requests without stamps."""
+    world.voters.commit(Txn((), tuple(ConfigDelete(holder_key(name)) for name in names)))
+    world.tasks.run(20)
 
 
 def rename(world, name, heir):

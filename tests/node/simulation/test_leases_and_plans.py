@@ -18,13 +18,12 @@ from tests.node.simulation.scenes import (
     status,
     stop,
     store,
-    write_by_hand,
+    without_stamps,
 )
 from trex_paxos.core.metadata.nodes import steps
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, Plan
 
 each_shape = pytest.mark.parametrize(("replicas", "min_current"), SHAPES)
-each_program = pytest.mark.parametrize("programs", ["stamps", "old"])
 
 
 def reporters(world):
@@ -37,10 +36,9 @@ def has_fetched(world):
 
 
 @each_shape
-@each_program
 @pytest.mark.parametrize("is_back_in_time", [False, True])
-def test_a_gainer_goes_down_after_it_has_fetched(replicas, min_current, programs, is_back_in_time):
-    with store(replicas, min_current, replicas + 1, programs) as world:
+def test_a_gainer_goes_down_after_it_has_fetched(replicas, min_current, is_back_in_time):
+    with store(replicas, min_current, replicas + 1) as world:
         world.ask(A_LEAVES)
         world.run_until(lambda: reporters(world))
         gainer = reporters(world)[0]
@@ -116,27 +114,25 @@ def test_a_return_begins_again_when_a_plan_has_given_its_node_more_ranges():
 
 
 def test_a_node_without_its_lease_neither_reads_nor_acknowledges():
-    with store(3, 1, 3, "old") as world:
+    with store(3, 1, 3) as world:
         stop(world, "b")
         cut = cut_off(world, "a")
         world.start("b")
         reach(world, "b", "current")
-        assert read_here(world, cut) == write_by_hand(world, cut) == 0
+        assert read_here(world, cut) == 0
         assert world.write_all(cut, BRIEFLY_MS) == 0
 
 
-@each_program
-def test_a_node_that_is_down_and_does_not_know_it_serves_nothing_old(programs):
-    with store(programs=programs) as world:
+def test_a_node_that_is_down_and_does_not_know_it_serves_nothing_old():
+    with store() as world:
         cut = cut_off(world, "a")
         assert world.write_all(world.running["b"]) == len(KEYS)
         assert read_here(world, cut) == 0
         assert world.read_all(cut) == len(KEYS)
 
 
-@pytest.mark.parametrize("programs", ["stamps", "mixed", "old"])
-def test_a_node_that_has_not_heard_of_its_removal_serves_nothing_old(programs):
-    with store(nodes=4, programs=programs) as world:
+def test_a_node_that_has_not_heard_of_its_removal_serves_nothing_old():
+    with store(nodes=4) as world:
         world.ask(A_LEAVES)
         world.run_until(lambda: has_fetched(world))
         gone = world.running["a"]
@@ -148,8 +144,6 @@ def test_a_node_that_has_not_heard_of_its_removal_serves_nothing_old(programs):
         assert read_here(world, gone) == 0
         world.read_all(gone, BRIEFLY_MS)
         assert world.write_all(gone, BRIEFLY_MS) == 0
-        if programs != "stamps":
-            assert write_by_hand(world, gone) == 0
 
 
 def test_too_few_current_owners_acknowledge_no_write():
@@ -180,13 +174,11 @@ def test_a_plan_waits_for_a_node_that_loses_ranges_and_reads_by_its_lease():
         assert read_here(world, world.running["d"]) > 0
 
 
-@pytest.mark.parametrize("way", ["stamps", "old", "by hand"])
-def test_an_owner_that_has_lost_a_write_before_its_acknowledgment_gets_it_again(way):
-    with store(programs="stamps" if way == "stamps" else "old") as world:
+def test_an_owner_that_has_lost_a_write_before_its_acknowledgment_gets_it_again():
+    with store() as world:
         hang(world, "before write", "ac")
         writer = world.running["a"]
-        write = writer.program.write_by_hand if way == "by hand" else writer.write
-        writes = world.begin(writer, map(write, KEYS))
+        writes = world.begin(writer, map(writer.write, KEYS))
         world.tasks.run(BRIEFLY_MS)
         world.tasks.paused.add(writer)  # it sees b only before and after its return
         hang(world, "stream", "a")
@@ -201,9 +193,8 @@ def test_an_owner_that_has_lost_a_write_before_its_acknowledgment_gets_it_again(
         assert world.end(writes) == len(KEYS)
 
 
-@each_program
-def test_a_copy_from_a_new_process_with_an_empty_disk_does_not_count(programs):
-    with store(programs=programs) as world:
+def test_a_copy_from_a_new_process_with_an_empty_disk_does_not_count():
+    with store() as world:
         stop(world, "b")
         world.write_all(world.running["a"])
         hang(world, "copy request")
@@ -218,9 +209,8 @@ def test_a_copy_from_a_new_process_with_an_empty_disk_does_not_count(programs):
         assert status(world, "b") == "returning"
 
 
-@each_program
-def test_a_read_that_began_before_a_deletion_returns_nothing_that_is_deleted(programs):
-    with store(programs=programs) as world:
+def test_a_read_that_began_before_a_deletion_returns_nothing_that_is_deleted():
+    with store() as world:
         process = world.running["a"]
         hang(world, "before read", "a")
         here = world.begin(process, map(process.program.read_here, KEYS))
@@ -284,19 +274,20 @@ def test_a_copy_that_outlasts_its_lease_ends_before_the_next_deletion():
 
 
 def test_a_copy_waits_only_for_the_nodes_without_stamps():
-    with store(nodes=4, programs="mixed") as world:
+    with store(nodes=4) as world:
+        without_stamps(world, "a")
         stop(world, "b")
         hang(world, "stream", "ac")
-        world.start("b", carries_stamps=True)
+        world.start("b")
         world.tasks.run(1000)
-        assert world.write_all(world.running["a"]) == len(KEYS)
         assert status(world, "b") == "returning"
         release(world, "stream", "a")
         world.run_until(lambda: status(world, "b") == "current", 500)
 
 
 def test_a_gateway_asks_the_voters_while_an_owner_carries_no_stamps():
-    with store(2, 1, 2, "mixed") as world:
+    with store(2, 1, 2) as world:
+        without_stamps(world, "a")
         stop(world, "b")
         gateway = deaf_gateway(world)
         world.start("b")
@@ -305,13 +296,15 @@ def test_a_gateway_asks_the_voters_while_an_owner_carries_no_stamps():
 
 
 def test_a_gateway_asks_the_voters_again_after_it_has_written_to_a_further_owner():
-    with store(3, 1, 3, "old") as world:
+    with store(3, 1, 3) as world:
+        without_stamps(world, "b")
         stop(world, "a")
         stop(world, "c")
         gateway = world.gateway()
         hang(world, "stream", [gateway.name])
         world.start("a")
         reach(world, "a", "current")
+        without_stamps(world, "a")
         hang(world, "write request", "a")
         writes = world.begin(gateway, (gateway.write(key, 1000) for key in KEYS))
         world.tasks.run(50)
@@ -325,30 +318,15 @@ def test_a_gateway_asks_the_voters_again_after_it_has_written_to_a_further_owner
         assert world.end(writes) == 0
 
 
-def test_a_node_with_stamps_asks_the_voters_for_a_write_without():
-    with store(programs="mixed") as world:
-        stop(world, "c")
-        hang(world, "stream", "b")
-        world.start("c")
-        reach(world, "c", "current")
-        assert write_by_hand(world, world.running["b"]) == 0
-
-
 def test_a_returning_owner_without_stamps_confirms_no_read():
-    with store(2, 1, 2, "mixed") as world:
+    with store(2, 1, 2) as world:
         stop(world, "a")
-        world.start("a", carries_stamps=False)
+        hang(world, "copy", "a")
+        world.start("a")
+        reach(world, "a", "returning")
+        without_stamps(world, "a")
+        release(world, "copy", "a")
         world.run_until(lambda: status(world, "a") == "current")
         cut = cut_off(world, "b")
         assert world.write_all(world.gateway()) == len(KEYS)
         assert world.read_all(cut, BRIEFLY_MS) == 0
-
-
-def test_a_copy_without_a_stamp_waits_until_its_source_has_seen_the_epoch():
-    with store(2, 1, 2, "mixed") as world:
-        stop(world, "a")
-        gateway = deaf_gateway(world)
-        hang(world, "stream", "b")
-        world.start("a", carries_stamps=False)
-        world.tasks.run(BRIEFLY_MS)
-        assert world.write_all(gateway) == len(KEYS)

@@ -267,14 +267,6 @@ def test_a_node_whose_view_is_stuck_steps_down_unless_it_is_needed():
             read_here(world, world.running[name])
 
 
-def test_a_stuck_node_without_stamps_does_not_hold_up_a_return():
-    with store(programs="old") as world:
-        stop(world, "c")
-        hang(world, "stream", "b")
-        world.start("c")
-        world.run_until(lambda: status(world, "c") == "current", STUCK_MS_MIN + 3000)
-
-
 @pytest.mark.parametrize("is_stuck", [False, True])
 def test_a_node_that_has_lost_its_data_goes_down_even_if_it_is_needed(is_stuck):
     with store() as world:
@@ -287,9 +279,8 @@ def test_a_node_that_has_lost_its_data_goes_down_even_if_it_is_needed(is_stuck):
         reach(world, "b", "down")
 
 
-@pytest.mark.parametrize("programs", ["stamps", "old"])
-def test_a_node_that_has_lost_its_data_is_no_source(programs):
-    with store(2, 1, 2, programs) as world:
+def test_a_node_that_has_lost_its_data_is_no_source():
+    with store(2, 1, 2) as world:
         stop(world, "b")
         world.may_need_consent = True
         world.running["a"].lose_data()

@@ -41,9 +41,8 @@ def as_last_step(world, *operations):
 # --- settings ----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("programs", ["stamps", "old"])
-def test_the_copies_go_up_and_down(programs):
-    with store(2, 2, nodes=4, programs=programs) as world:
+def test_the_copies_go_up_and_down():
+    with store(2, 2, nodes=4) as world:
         for copies in (1, 4, 2):
             world.ask_for_settings(replication_factor=copies)
             world.settle()

@@ -25,7 +25,6 @@ from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.core.request_errors import Rejected
 from trex_paxos.node.client import node_plans
 from trex_paxos.node.core.actions import AskApplied, Send
-from trex_paxos.node.core.labels import label_in
 from trex_paxos.node.core.process import NodeProcess
 from trex_paxos.node.core.runner import Runner
 
@@ -37,13 +36,9 @@ STORY_LINES = 120
 
 
 class World:
-    """A ring of ``replicas`` copies, whose writes need ``min_current`` current owners. Its
-    ``programs`` carry "stamps", are "old" and carry none, or are "mixed"."""
+    """A ring of ``replicas`` copies, whose writes need ``min_current`` current owners."""
 
-    def __init__(self, seed: int, replicas: int, min_current: int, programs: str) -> None:
-        self.programs = programs
-        self.gives_versions = programs == "stamps"
-        """Whether the programs use TRex's versions, and not their own."""
+    def __init__(self, seed: int, replicas: int, min_current: int) -> None:
         self.confirming = ""
         """Who has ``confirm_reads``: the "nodes", the "gateways", or nobody."""
         self.tasks = Tasks(seed)
@@ -94,21 +89,10 @@ class World:
         self.judge.disks.append(disk)
         return disk
 
-    def start(self, name: str, *, carries_stamps: bool | None = None) -> None:
-        """In a mixed ring, a program may be upgraded at each start, but never goes back."""
-        if name in self.running:
-            return
-        if carries_stamps is None and self.programs == "mixed":
-            has_label = label_in(self.disks[name].label) is not None
-            carries_stamps = has_label or self.chance.random() < 0.4
-        elif carries_stamps is None:
-            carries_stamps = self.programs == "stamps"
-        row = self.view.members.get(name)
-        if row is not None and row.state != "joining" and not self.disks[name].was_current:
-            # Without a label, a program that has died as it became current claims no data.
-            self.may_need_consent |= self.programs != "stamps"
-        self.refused.pop(name, None)
-        self.running[name] = Process(self, name, carries_stamps=carries_stamps)
+    def start(self, name: str) -> None:
+        if name not in self.running:
+            self.refused.pop(name, None)
+            self.running[name] = Process(self, name)
 
     def gateway(self, slot: int | None = None) -> Gateway:
         """A new gateway, whose view is that of ``slot``, or else the newest."""
@@ -205,14 +189,14 @@ class World:
 
 
 @contextmanager
-def opened(seed: int, replicas: int, min_current: int, programs: str) -> Iterator[World]:
+def opened(seed: int, replicas: int, min_current: int) -> Iterator[World]:
     """A world without nodes. An error in the block gets the seed and the last events as a note."""
-    world = World(seed, replicas, min_current, programs)
+    world = World(seed, replicas, min_current)
     try:
         yield world
     except Exception as error:
         lines = (" ".join(map(str, line)) for line in world.tasks.story[-STORY_LINES:])
-        error.add_note("\n".join((f"seed {seed}, {replicas} copies, {programs}", *lines)))
+        error.add_note("\n".join((f"seed {seed}, {replicas} copies", *lines)))
         raise
     finally:
         world.tasks.cancel_all()

@@ -21,6 +21,7 @@ from trex_paxos import connect
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.nodes.notes import zone_key
+from trex_paxos.core.metadata.nodes.view import holder_key
 from trex_paxos.dashboard.cli.commands import watch
 from trex_paxos.dashboard.health.gather import probes
 from trex_paxos.testing import open_cluster
@@ -72,11 +73,13 @@ def test_a_node_that_is_down_is_shown_and_replaced(portal, stores):
     assert "Every range has 3 current copies. A write needs 2." in said("ring")
     assert "If any one zone failed, every range could still be written." in said("ring")
     assert [level for level, _ in doctor()] == ["ok"]
-    assert "Without stamps: s/a, s/b and s/c. So writes need the voters" in said("ring")
+    assert "Without stamps" not in said("ring")
     assert Ran("ring", "may-stop", "s/a", "s/b").code == 1
     assert Ran("ring", "may-stop", "s/a", "--json").rows[0]["may_stop"] is True
     assert "no member s/x" in Ran("ring", "may-stop", "s/x").err
 
+    portal.call(stores.client.delete, holder_key("s/a"))  # an older node writes no such key
+    assert "Without stamps: s/a. So writes need the voters" in said("ring")
     up = portal.call(stores.client.member, "s/a")
     portal.call(stores.stop, "a")
     assert statuses() == {"s/a": "down", "s/b": "current", "s/c": "current"}

@@ -159,15 +159,6 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
         rows = map(self.members.__getitem__, self.layout.ring.replicas(key))
         return tuple([row for row in rows if row.node and row.state == "up"])
 
-    def missing(self, key: str | bytes, written: Iterable[Member]) -> tuple[Member, ...]:
-        """The nodes that still need a write of ``key``, which was sent to the nodes ``written``. A
-        node that has begun a new copy of data (a new epoch) since may have lost the write, and so
-        needs the write again (ST2)."""
-        have = {(each.id, state_of_node(each).epoch) for each in written}
-        return tuple(
-            each for each in self.writers(key) if (each.id, state_of_node(each).epoch) not in have
-        )
-
     def why_too_few(self, key: str | bytes) -> str:
         """Why ``key`` has too few current owners for a write (ST2); "" if there are enough."""
         count = len(self.readers(key))
@@ -190,11 +181,6 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
             return False
         undone = moves(self.future, self.layout.ring, self.layout.ranges_of(member))
         return any(member in move.gained for move in undone)
-
-    def is_leaving(self, member: str) -> bool:
-        """True if the started plan removes ``member``. That plan may have finished already, and
-        then nobody waits for ``member`` any more (ST9)."""
-        return self.started is not None and member in self.started.leavers
 
     def relied_on(self, names: Collection[str]) -> set[str]:
         """The other current owners of the ranges of ``names``."""

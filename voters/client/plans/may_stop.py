@@ -17,7 +17,7 @@ as a response depends on the kind of node:
 - An HTTP node keeps polling its listener for work to do, and its next such request counts as the
   response. If the node has a label, the request must contain that label. A node that is copying or
   deleting data sends the request late.
-- A Python node without a label (one opened with ``has_data``) only has to apply a new slot. This
+- A Python node without a label (an older one, without stamps) only has to apply a new slot. This
   shows that the node is running, but not that its disk works.
 """
 

@@ -39,7 +39,7 @@ class Asking(Part):
 
     def _next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:  # noqa: ARG002
         is_idle = me.freshness.idle_ms >= max(self.ttl_ms, IDLE_MS_MIN)
-        if not is_idle or me.is_deleting or me.status_in(view, sure_lease=0) != "current":
+        if not is_idle or me.is_deleting or me.status_in(view) != "current":
             return Wait()
         question = question_to_peer(me, view, self.asked)
         if question is None:

@@ -128,7 +128,6 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
     key: bytes
     id: str
     ends_ms: int
-    carries_stamps: bool = True
     owners: dict[str, Attempt] = {}
     voters: Attempt = msgspec.field(default_factory=Attempt)
     count: int = 0
@@ -203,7 +202,7 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
         self, view: NodeRing, member: Member, kind: Kind, complaint: Complaint | None = None
     ) -> Call:
         self.count += 1
-        if not self.carries_stamps or not view.carries_stamps(member):
+        if not view.carries_stamps(member):
             return Call(self.count, kind, member, "")
         request = StampedRequest(
             kind=kind,

@@ -135,8 +135,7 @@ class Fitness(Part):
         node steps down from the writes if it can be spared, and otherwise reports itself as
         failing.
 
-        If all listeners are stuck, the store must still serve. So a node that is needed stays,
-        unless copies wait for that node.
+        If all listeners are stuck, the store must still serve. So a node that is needed stays.
         """
         row = self._live_row(me, view)
         if row is None:
@@ -144,8 +143,6 @@ class Fitness(Part):
         if me.fault:
             return self._give_up(me, view, row, now_ms)
         report = faults.report_on(view, row, me.name, STUCK, now_ms)
-        if not me.carries_stamps and any(status_of(each) == "returning" for each in view.nodes):
-            return self._step_down(me, faults.giving_up(view, row, report), STUCK)
         if faults.can_be_spared(view, row):
             return self._step_down(me, faults.taking_out(view, row, report), STUCK)
         known = faults.fault_of(view, me.name)

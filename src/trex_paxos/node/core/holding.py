@@ -43,11 +43,9 @@ from trex_paxos.node.core.actions import (
     Wait,
 )
 from trex_paxos.node.core.holding_states import (
-    OWNERSHIPS,
     PHASES,
     STANDINGS,
     Event,
-    Ownership,
     Phase,
     Standing,
     after,
@@ -55,7 +53,6 @@ from trex_paxos.node.core.holding_states import (
 from trex_paxos.node.core.labels import (
     Label,
     UnknownDataError,
-    check_claimed_data,
     is_outdated,
     labelled_disk,
 )
@@ -72,14 +69,12 @@ class Holding(Part):
     """The background task that gets a lease for a node, and a new lease whenever that one is lost.
 
     ``hold`` is the template of the operation that puts the node on a lease; its own ``lease`` is
-    not used. For a program that stores a label to identify its disk, ``hold.has_data`` is False if
-    the disk was put back from a copy.
+    not used. ``hold.has_data`` is False if the disk was put back from a copy.
     """
 
     hold: NodeHold
     phase: Phase = Phase.NEW
     standing: Standing = Standing.STARTING
-    ownership: Ownership = Ownership.UNSEEN
     lease: int = 0
     """The lease that the node is on, or that the process is trying to put the node on; 0: none."""
     own_leases: tuple[int, ...] = ()
@@ -119,18 +114,10 @@ class Holding(Part):
         """True if the log has put the node on a lease of this process at least once."""
         return self.standing is Standing.JOINED
 
-    @property
-    def has_owned(self) -> bool:
-        """True if the node was seen to own ranges. Then only a plan can have removed the node."""
-        return self.ownership is Ownership.OWNER
-
     def _change_phase(self, event: Event) -> None:
         self.phase = after(PHASES, self.phase, event)
 
     def _next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
-        own = view.members.get(me.name)
-        if own is not None and own.lease in self.own_leases and own.state != "joining":
-            self.ownership = after(OWNERSHIPS, self.ownership, Event.SEEN_AS_OWNER)
         if self.is_held and (view.slot < self.held_slot or me.row_in(view) is not None):
             return self._tend_label(me, view, now_ms)
         if self.is_held or self.phase is Phase.NEW:
@@ -152,13 +139,12 @@ class Holding(Part):
         me.lease, me.label, me.is_stepping_down, me.stuck_ms = 0, "", False, 0
 
     def _tend_label(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
-        keeps_label = me.carries_stamps and not me.fault
         # Writers may see the lease before this node's view does, so the label does not wait.
-        if keeps_label and not me.label:
+        if not me.fault and not me.label:
             return self._label_disk(me, view)
         if view.slot < self.held_slot:
             return Wait(slot=self.held_slot)
-        if not keeps_label:
+        if me.fault:
             return Wait()
         since_ms = now_ms - self.labelled_ms
         return Wait(LABEL_MS - since_ms) if 0 <= since_ms < LABEL_MS else LoadLabel()
@@ -190,7 +176,7 @@ class Holding(Part):
             return Wait()
         if own is not None and own.node is None:
             return Refuse(Reason.EXISTS, why_taken(own))
-        if me.carries_stamps and self.label is None:
+        if self.label is None:
             return LoadLabel()
         try:
             disk = self._known_disk(me, view)
@@ -204,7 +190,7 @@ class Holding(Part):
             self.standing = after(STANDINGS, self.standing, Event.FAULT_FOUND)
             return wait
         # The label is read again only now, because each outcome would end the wait.
-        if me.carries_stamps and self.phase is Phase.WAITING:
+        if self.phase is Phase.WAITING:
             return LoadLabel()
         if not self.lease:
             return Grant()
@@ -215,9 +201,7 @@ class Holding(Part):
 
         False if the node was only joining.
         """
-        if me.carries_stamps:
-            return self.has_joined and not view.disk_of(me.name)
-        return self.has_owned
+        return self.has_joined and not view.disk_of(me.name)
 
     def _known_disk(self, me: NodeProcess, view: NodeRing) -> str | None:
         """The id of the disk that has the node's data; None if the node has no data.
@@ -225,13 +209,7 @@ class Holding(Part):
         Raises :class:`UnknownDataError` for data that the ring does not know, which must never be
         served, copied or deleted (ST15).
         """
-        if me.carries_stamps:
-            disk = labelled_disk(view, me.cluster, me.name, self.label) if self.label else None
-        else:
-            if self.hold.has_data and not self.has_joined:
-                check_claimed_data(view, me.name, self.hold.disk)
-            own = view.members.get(me.name)
-            disk = self.hold.disk or (state_of_node(own).disk if own else None)
+        disk = labelled_disk(view, me.cluster, me.name, self.label) if self.label else None
         return disk if self.hold.has_data and not me.has_lost_data else None
 
     def _wait_after_fault(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Wait | None:
@@ -258,7 +236,7 @@ class Holding(Part):
         own = view.members.get(me.name)
         if disk is None:
             # After a pause, this id shows a process that another process has been the node.
-            new_disk = self.hold.disk or f"{me.salt}-{self.lease}"
+            new_disk = f"{me.salt}-{self.lease}"
             hold = replace(self.hold, lease=self.lease, has_data=False, disk=new_disk)
             self.hold = replace(self.hold, has_data=False)
         else:
@@ -269,7 +247,7 @@ class Holding(Part):
             hold = replace(hold, attributes=None)
         self.sent = hold
         me.lease, me.fault, me.has_lost_data = self.lease, "", False
-        return Send(hold_step(view, hold, carries_stamps=me.carries_stamps), "client.member.joined")
+        return Send(hold_step(view, hold), "client.member.joined")
 
     def _done(self, me: NodeProcess, action: Action, outcome: Outcome, now_ms: int) -> None:
         if isinstance(action, Send):
@@ -311,16 +289,14 @@ class Holding(Part):
         self.standing = after(STANDINGS, self.standing, Event.HOLD_APPLIED)
         self.own_leases = (self.lease,)
         self.held_slot, self.needs_slot = outcome.slot, 0
-        if not me.carries_stamps:  # from now on the node keeps its data
-            self.hold = replace(self.hold, has_data=True, disk=self.sent.disk)
 
 
-def hold_step(view: NodeRing, hold: NodeHold, *, carries_stamps: bool) -> Txn:
+def hold_step(view: NodeRing, hold: NodeHold) -> Txn:
     """The transaction that puts a node on a lease, and takes the node off any lease in ``view``.
 
     ``hold`` names the node and the new lease. The transaction does nothing if the node's record or
-    fault report has changed since ``view``. With ``carries_stamps``, the transaction also writes
-    the key that marks the node's program as one that sends stamps.
+    fault report has changed since ``view``. It also writes the key that tells other nodes that
+    this one sends stamps.
     """
     own = view.members.get(hold.id)
     compare: list[Compare] = [faults.unchanged(view, hold.id)]
@@ -331,6 +307,5 @@ def hold_step(view: NodeRing, hold: NodeHold, *, carries_stamps: bool) -> Txn:
         compare.append(MemberCompare(hold.id, slot=own.updated_slot))
         if own.lease:
             then.insert(0, NodeUpdate(hold.id, "down"))
-    if carries_stamps:
-        then.append(ConfigPut(holder_key(hold.id), holder_text(hold.lease, hold.disk)))
+    then.append(ConfigPut(holder_key(hold.id), holder_text(hold.lease, hold.disk)))
     return Txn(tuple(compare), tuple(then))

@@ -1,6 +1,6 @@
 """The states of the part ``holding``, and the tables of their transitions.
 
-``Holding`` is three small machines. Views and outcomes become events, and a state changes
+``Holding`` is two small machines. Views and outcomes become events, and a state changes
 only by :func:`after`. An event that has no row for the present state is a bug, and raises.
 
 :class:`Phase` is the way to a lease. A node goes round once for each return::
@@ -22,15 +22,12 @@ only by :func:`after`. An event that has no row for the present state is a bug, 
         |  +---- SAVE_BEGAN --------+                               |
         +------- DISK_CONFIRMED --> MAY_LABEL ------- LEASE_LOST ---+
 
-The other two machines remember what the process has been, across leases. They never go back::
+:class:`Standing` remembers what the process has been, across leases. It never goes back::
 
     Standing:   STARTING -- FAULT_FOUND --> KEPT_OUT -- HOLD_APPLIED --> JOINED
                     +------------------- HOLD_APPLIED ---------------------^
 
-    Ownership:  UNSEEN -- SEEN_AS_OWNER --> OWNER
-
-These two are independent: a hold whose answer was lost can make the node an owner, although the
-process does not know that it has joined. ``metadata.nodes`` lists the rules that the rows cite.
+``metadata.nodes`` lists the rules that the rows cite.
 """
 
 from __future__ import annotations
@@ -79,13 +76,6 @@ class Standing(Enum):
     """The log has put the node on a lease of this process at least once."""
 
 
-class Ownership(Enum):
-    """Records whether a view has shown the node as an owner of ranges, on this process's lease."""
-
-    UNSEEN = auto()
-    OWNER = auto()
-
-
 class Event(Enum):
     """What ``Holding`` has seen or decided."""
 
@@ -108,10 +98,9 @@ class Event(Enum):
     """The node was put on the lease, and a later view of the ring no longer shows it there."""
     FAULT_FOUND = auto()
     """A fault report or an operator keeps the node out of the writes for now."""
-    SEEN_AS_OWNER = auto()
 
 
-State = TypeVar("State", Phase, Standing, Ownership)
+State = TypeVar("State", Phase, Standing)
 Table: TypeAlias = Mapping[tuple[State, Event], State]
 
 PHASES: Final[Table[Phase]] = {
@@ -142,12 +131,6 @@ STANDINGS: Final[Table[Standing]] = {
     (Standing.STARTING, Event.HOLD_APPLIED): Standing.JOINED,
     (Standing.KEPT_OUT, Event.HOLD_APPLIED): Standing.JOINED,
     (Standing.JOINED, Event.HOLD_APPLIED): Standing.JOINED,
-}
-
-OWNERSHIPS: Final[Table[Ownership]] = {
-    # ST1: only a plan removes an owner. So an owner that is no member must not join again.
-    (Ownership.UNSEEN, Event.SEEN_AS_OWNER): Ownership.OWNER,
-    (Ownership.OWNER, Event.SEEN_AS_OWNER): Ownership.OWNER,
 }
 
 

@@ -19,6 +19,10 @@ from trex_paxos.core.metadata.nodes.view import NodeRing
 _LABEL: Final = re.compile(
     r"trex:cluster=([0-9a-f]+):ring=([^:]*):node=([^:]+):disk=([^:]+):slot=([0-9]{1,19})"
 )
+NEEDS_STAMPS: Final = (
+    "A node without stamps can lose acknowledged writes, so TRex does not run it. See "
+    '"Moving to stamps" in docs/add-ons/older-versions.md'
+)
 _UNTOUCHED: Final = "Nothing was served or deleted"
 _OR_EMPTY: Final = "To join as a new node, start it with an empty disk"
 _LOST_VOTERS: Final = (
@@ -64,8 +68,9 @@ def labelled_disk(view: NodeRing, cluster: bytes, name: str, text: str) -> str:
     """The id of the disk on which the node ``name`` is to run, given the label ``text`` that is
     stored with the data.
 
-    A text that is not a label from TRex counts as the id itself, the ``disk`` of a program without
-    labels. Raises :class:`UnknownDataError` if the ring does not know that data as this node's.
+    A text that is not a label from TRex counts as the id itself: the ``disk`` that a store had
+    before it moved to stamps. Raises :class:`UnknownDataError` if the ring does not know that data
+    as this node's.
     """
     label = label_in(text)
     disk = text if label is None else label.disk
@@ -126,30 +131,6 @@ def _why_unknown(view: NodeRing, cluster: bytes, name: str, label: Label | None)
             f"its keys now. {_UNTOUCHED}. {_OR_EMPTY}"
         )
     return ""
-
-
-def check_claimed_data(view: NodeRing, name: str, disk: str) -> None:
-    """Check a program's claim to still have the data of the node ``name``, on the disk with the id
-    ``disk`` (empty if the program names no disk).
-
-    Raises :class:`UnknownDataError` if the disk is another node's, or if ``name`` is no member.
-    This is for programs that store no label from TRex with their data.
-    """
-    own = view.members.get(name)
-    if own is not None and disk in ("", state_of_node(own).disk):
-        return
-    if (holder := _other_node_with(view, name, disk)) is not None:
-        raise UnknownDataError(_of_another_node(name, holder))
-    if own is not None:
-        return
-    if view.layout.ring.members:
-        why = "it is no member of its ring. It was removed, or its data is of another cluster"
-    else:
-        why = "its ring has no members. This is the wrong cluster, or one that was set up again"
-    raise UnknownDataError(
-        f"{name} says that it still has its data, but {why}. {_UNTOUCHED}. {_OR_EMPTY}, and pass "
-        f"has_data=False until the node has been current. {_LOST_VOTERS}"
-    )
 
 
 def _other_node_with(view: NodeRing, name: str, disk: str) -> Member | None:

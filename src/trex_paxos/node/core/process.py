@@ -7,7 +7,6 @@ node, so the view then lacks nothing that matters.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Final, Literal
 
 import msgspec
@@ -17,7 +16,7 @@ from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.faults import is_on_probation
 from trex_paxos.core.metadata.nodes.layout import RingLayout
 from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
-from trex_paxos.core.metadata.nodes.view import NodeRing, named
+from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.node.core.freshness import Freshness
 from trex_paxos.node.core.stamps import (
     Complaint,
@@ -67,23 +66,18 @@ class BegunRead(msgspec.Struct, frozen=True):
 class NodeProcess(msgspec.Struct):
     """The state of the process that runs as the node ``name`` in ``cluster``.
 
-    With ``carries_stamps``, the user's program sends TRex's *stamps* along with its requests, and
-    stores a *label* that identifies the disk; otherwise the program does neither. With
-    ``confirms_reads``, no read at this node relies on a clock. ``salt`` is a random text. Only one
-    thread at a time may change this object.
+    With ``confirms_reads``, no read at this node relies on a clock. ``salt`` is a random text. Only
+    one thread at a time may change this object.
     """
 
     name: str
     cluster: bytes
     salt: str
-    carries_stamps: bool = False
     confirms_reads: bool = False
     lease: int = 0
     """The lease on which this process is the node, or is about to be; 0 between two leases."""
     label: str = ""
-    """The text that identifies the node's disk; "" until that text is stored with the data, and for
-    a program that stores none.
-    """
+    """The text that identifies the node's disk; "" until that text is stored with the data."""
     heard: int = 0
     """The newest slot with a change of the nodes that any request to this process has reported.
     Answers pass this slot on (ST10).
@@ -131,7 +125,7 @@ class NodeProcess(msgspec.Struct):
     @property
     def is_working(self) -> bool:
         """True if the process answers requests and makes copies on :attr:`lease`."""
-        return bool(self.lease and not self.fault and (self.label or not self.carries_stamps))
+        return bool(self.lease and not self.fault and self.label)
 
     def row_in(self, view: NodeRing) -> Member | None:
         """The node's member record in ``view``, if the node is on :attr:`lease` there; otherwise
@@ -150,16 +144,13 @@ class NodeProcess(msgspec.Struct):
         row = self.row_in(view)
         return row is not None and row.lease == sure_lease
 
-    def status_in(self, view: NodeRing, sure_lease: int) -> NodeStatus | Literal["removed"]:
+    def status_in(self, view: NodeRing) -> NodeStatus | Literal["removed"]:
         """The node's status, as reported to the user's program. A node that cannot catch up with a
         peer's newer view of the ring is "down" (ST16). So is one that knows that it was taken
         out of the writes after ``view`` (ST14).
-
-        ``sure_lease`` is the lease that the process surely holds by its own clock, or 0.
         """
         row = self.row_in(view) if view.slot >= self.down_slot else None
-        serves = self.is_working if self.carries_stamps else self.is_awaited(view, sure_lease)
-        if row is not None and serves and not self.freshness.is_stale(view.slot):
+        if row is not None and self.is_working and not self.freshness.is_stale(view.slot):
             return status_of(row)
         return "removed" if self.is_removed else "down"
 
@@ -296,27 +287,3 @@ class NodeProcess(msgspec.Struct):
         if self.confirms_reads or view.is_losing(self.name, token):
             return True
         return is_on_probation(view, view.members[self.name])
-
-    def must_ask_voters(self, view: NodeRing) -> bool:
-        """True if this node must ask the voters before acknowledging a write that was sent without
-        stamps (the texts by which nodes compare their views of the ring).
-
-        The lease is then not enough, because nodes that copy might not wait for this node (ST4
-        and ST9).
-        """
-        return self.carries_stamps or view.is_leaving(self.name)
-
-    def why_no_acknowledgment(
-        self, view: NodeRing, key: str | bytes, written: Iterable[Member], sure_lease: int
-    ) -> str:
-        """Why a write of ``key`` that relies on this node's lease is not safe to acknowledge yet;
-        "" if safe.
-
-        ``written`` are the members that have stored the write. All live owners must be among them,
-        enough owners must be up to date, and this node must surely hold its lease (ST2).
-        ``sure_lease`` is the lease that the process surely holds, or 0.
-        """
-        if not self.is_awaited(view, sure_lease):
-            return NO_LEASE
-        missing = [each.id for each in view.missing(key, written)]
-        return view.why_too_few(key) or (f"it is not at {named(missing)}" if missing else "")

@@ -37,7 +37,7 @@ class Read(Calls):
             self.began_ms = now_ms
         readers = self._in_order(view, now_ms, pace)
         others = [each for each in view.writers(self.key) if each not in readers]
-        members = [*readers, *filter(view.carries_stamps, others if self.carries_stamps else ())]
+        members = [*readers, *filter(view.carries_stamps, others)]
         # An answer counts as a value only if the owner has been current from before the call until
         # now.
         marks = {
@@ -50,7 +50,7 @@ class Read(Calls):
         patience_ms = pace.patience_ms(self.ends_ms - self.began_ms, len(readers))
         pace.note_silences(self.owners, patience_ms, now_ms)
         has_outcome = any(each.is_answered or each.failures for each in self.owners.values())
-        self.asks_all |= self.carries_stamps and (self.confirms or has_outcome)
+        self.asks_all |= self.confirms or has_outcome
         if not self.asks_all:
             actions += self._ask_in_turn(view, readers, now_ms, patience_ms)
             return self._waiting(view, actions, "", now_ms, self._next_turn_ms(patience_ms))

@@ -158,15 +158,14 @@ class Transfers(Part):
         have = TokenRanges(progress.have)
         copies, obstacle = copying.copies_of(view, task, have, progress.failures)
         sources = [view.members[name] for name in copies]
-        # ST4. A request without a stamp cannot tell the source of the epoch (ST12).
-        awaited = view.without_stamps if me.carries_stamps else [*view.without_stamps, *sources]
+        awaited = view.without_stamps  # ST4
         if question := progress.informed.question(task.ticket[0], awaited, me.name):
             return question
         if copies:
             return Copy(tuple(self._request(me, view, each, copies[each.id]) for each in sources))
         if obstacle is not None:
             return Wait(why=obstacle.why)
-        if me.carries_stamps and not is_label_checked:
+        if not is_label_checked:
             return LoadLabel()  # if the copies are lost, the sources must not delete the data
         self.error = ""
         return Send(copying.report_of(task), "node.ranges.copied")
@@ -175,7 +174,7 @@ class Transfers(Part):
         self, me: NodeProcess, view: NodeRing, source: Member, ranges: TokenRanges
     ) -> SourceCopy:
         stamp = ""
-        if me.carries_stamps and view.carries_stamps(source):
+        if view.carries_stamps(source):
             self.requests += 1
             request_id = f"{me.salt}{self.requests}"
             request = StampedRequest("copy", source.id, source.lease, view.stamp, request_id)
@@ -237,7 +236,7 @@ class Transfers(Part):
         if not ranges or _digest_of(ranges) == self.deleted:
             me.tidied, self.deleted = view.layout, _digest_of(ranges)
             return Wait()
-        if me.carries_stamps and not is_label_checked:  # ST15
+        if not is_label_checked:  # ST15
             return LoadLabel()
         me.deletions += 1
         me.is_deleting = True

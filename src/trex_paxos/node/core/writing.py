@@ -14,7 +14,6 @@ from trex_paxos.core.metadata.nodes.settings import report_after_ms_of
 from trex_paxos.core.metadata.nodes.status import state_of_node
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.node.core.calls import Abandon, Attempt, CallAction, Calls, Mark, Succeeded
-from trex_paxos.node.core.process import NO_LEASE, NodeProcess
 from trex_paxos.node.core.stamps import Complaint, Kind
 from trex_paxos.node.core.versions import is_ahead, version_after
 
@@ -71,36 +70,21 @@ class Write(Calls):
 
     @property
     def _kind(self) -> Kind:
-        return "version" if self.carries_stamps and not self.version else "write"
+        return "write" if self.version else "version"
 
-    def step(
-        self,
-        view: NodeRing,
-        now_ms: int,
-        lags: Lags,
-        me: NodeProcess | None = None,
-        sure_lease: int = 0,
-    ) -> list[CallAction]:
+    def step(self, view: NodeRing, now_ms: int, lags: Lags) -> list[CallAction]:
         """The next actions of the write. The last one is a ``Sleep``, ``Succeeded`` or
         ``TimedOut``.
 
-        ``lags`` has the waits for failing nodes, which all writes of a process share. ``me`` and
-        ``sure_lease`` (the lease that the process surely holds, or 0) are needed only if the write
-        relies on this node's lease (``carries_stamps`` is False).
+        ``lags`` has the waits for failing nodes, which all writes of a process share.
         """
         members = view.writers(self.key)
         actions = self._align(self._marks(view, members))
         why = view.why_too_few(self.key)
-        if self.carries_stamps:
-            asks_voters = not all(map(view.carries_stamps, members))
-        else:  # ST2
-            assert me is not None
-            asks_voters = me.must_ask_voters(view)
-            why = why if me.is_awaited(view, sure_lease) else NO_LEASE
+        asks_voters = not all(map(view.carries_stamps, members))
         if not why:
             actions += self._calls(view, members, now_ms)
-        if self.carries_stamps:
-            actions += self._complaints(view, members, now_ms, lags)
+        actions += self._complaints(view, members, now_ms, lags)
         why = why or self._why_missing(members) or self._why_behind(view)
         if not why and asks_voters and not self.voters.is_answered:
             actions += self._ask_voters(now_ms)

@@ -3,8 +3,8 @@
 Being a node needs ``--http-write``. ``routes`` lists a node's requests, ``hold``, ``work`` and
 ``answers`` carry them out, and ``caller`` has what these three share.
 
-Every HTTP service lets a program write and read a data store: ``key_nodes`` names the nodes of a
-key, and ``ring_steps`` takes the steps of one write or read.
+Every HTTP service lets a program write and read a data store: ``ring_steps`` takes the steps of one
+write or read.
 
 The service keeps nothing between requests. The program carries the state in a ticket: see
 ``tickets`` and ``node_tickets``.

@@ -66,21 +66,18 @@ class NodeCaller:
         self._access.need(prefix, f"the whole ring of {self.name!r}")
         return replica_of(self.listener).nodes.node_ring(ring)
 
-    def new_process(self, *, carries_stamps: bool) -> NodeProcess:
+    def new_process(self) -> NodeProcess:
         """A new ``NodeProcess`` (the state of the process that runs this node), without a lease
-        yet. ``carries_stamps`` says that the node's program sends the version of its view of the
-        ring with its requests and answers."""
-        cluster = replica_of(self.listener).cluster_id
-        return NodeProcess(self.name, cluster, secrets.token_hex(8), carries_stamps)
+        yet."""
+        return NodeProcess(self.name, replica_of(self.listener).cluster_id, secrets.token_hex(8))
 
     def process(self, view: NodeRing, lease: int, label: str = "") -> NodeProcess:
         """Rebuild the state of the process that runs this node on ``lease`` in ``view``. ``label``
         is the text that the node keeps with its data. The log has only the id of the node's disk,
         so the process expects ``label`` if that label names this disk."""
-        me = self.new_process(carries_stamps=view.carries_stamps(view.members[self.name]))
+        me = self.new_process()
         me.lease = lease
-        if me.carries_stamps:
-            me.label = label if self.is_its_label(view, label) else view.disk_of(self.name)
+        me.label = label if self.is_its_label(view, label) else view.disk_of(self.name)
         return me
 
     def is_its_label(self, view: NodeRing, label: str) -> bool:

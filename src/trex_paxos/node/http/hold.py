@@ -31,11 +31,11 @@ async def hold(node: NodeCaller, new: NodeFields) -> HoldAnswer:
     slot by which that was done, and the label: a text that the program must store with its data.
     Raises :class:`RefusedError` if ``new`` is invalid or the node cannot be attached, with
     ``Retry-After`` if a later attempt may succeed."""
-    _check(node.name, new)
+    check_name("id", node.name, NAME_BYTES_MAX)
     await node.ask_voters()
-    if new.label is not None and (level := node.listener.state.level) < STAMPS_LEVEL:
+    if (level := node.listener.state.level) < STAMPS_LEVEL:
         why = (
-            f"Nodes with labels need feature level {STAMPS_LEVEL}, and the cluster is at {level}. "
+            f"Nodes need feature level {STAMPS_LEVEL}, and the cluster is at {level}. "
             "Upgrade all voters and listeners (`trex upgrade` lists them), then run "
             "`trex upgrade raise`"
         )
@@ -51,26 +51,15 @@ async def hold(node: NodeCaller, new: NodeFields) -> HoldAnswer:
     raise _not_now(f"{node.name!r} keeps changing. Give each process an id of its own")
 
 
-def _check(name: str, new: NodeFields) -> None:
-    check_name("id", name, NAME_BYTES_MAX)
-    if new.label is None and (new.has_data is None or new.restored):
-        why = 'A hold needs `label`: the text that is stored with the data, or "" if there is none'
-        raise RefusedError(400, "invalid", why)
-    if new.label is not None and (new.has_data is not None or new.disk):
-        why = "The label takes the place of has_data and disk. Leave them out"
-        raise RefusedError(400, "invalid", why)
-
-
 def _decided(node: NodeCaller, view: NodeRing, new: NodeFields) -> Send:
     """The action that sends the transaction which attaches the node to the lease of ``new``. Raises
     :class:`RefusedError` if ``view`` does not allow that, with ``Retry-After`` if the node only has
     to wait. The earlier steps (asking the voters, loading the disk's label, granting the lease)
     must be done already."""
-    me = node.new_process(carries_stamps=new.label is not None)
-    has_data = new.has_data is not False and not new.restored
+    me = node.new_process()
     listens = False  # so nobody waits for this node, and the node relies on no lease
-    fields = new.address, new.zone, new.weight, new.attributes, new.disk
-    holding = Holding(NodeHold(node.name, 0, has_data, listens, *fields))
+    fields = new.address, new.zone, new.weight, new.attributes
+    holding = Holding(NodeHold(node.name, 0, not new.restored, listens, *fields))
     outcomes = {AskVoters: None, LoadLabel: new.label, Grant: new.lease}
     while isinstance(action := holding.next(me, view, now_ms()), AskVoters | LoadLabel | Grant):
         holding.done(me, action, outcomes[type(action)], now_ms())
@@ -93,10 +82,8 @@ def _with_zone_note(step: Txn, row: Member | None, new: NodeFields) -> Txn:
 
 def _label_to_store(node: NodeCaller, view: NodeRing, new: NodeFields) -> str:
     """The label (a text that names the cluster, ring, node and disk) that the node's program must
-    store with its data; "" for a program without labels. Raises :class:`RefusedError` if the lease
+    store with its data. Raises :class:`RefusedError` if the lease
     was used for another disk or process."""
-    if new.label is None:
-        return ""
     name = node.name
     if node.is_held(view, new.lease) and view.carries_stamps(row := view.members[name]):
         if node.is_its_label(view, new.label):
@@ -110,8 +97,8 @@ def _label_to_store(node: NodeCaller, view: NodeRing, new: NodeFields) -> str:
 
 
 def _not_now(why: str, wait_ms: int = 0) -> RefusedError:
-    """The error that asks the program to try again later. Programs of 0.3.0 try again only after
-    the code ``exists``, so that code also stands for a pause.
+    """The error that asks the program to try again later. Programs try again only after the
+    code ``exists``, so that code also stands for a pause.
     """
     wait_s = max(RETRY_AFTER_S, math.ceil(wait_ms / 1000))
     return RefusedError(409, Reason.EXISTS, why, {"retry-after": str(wait_s)})

@@ -91,9 +91,9 @@ def copies_in(report: WorkReport, ticket: WorkTicket) -> Copied:
     according to ``report``. A copy that is not reported has failed. Raises :class:`RefusedError` if
     ``report`` names a copy that was not asked for."""
     offered = [each.source for each in ticket.progress.offered]
-    if not {*report.copied, *(each.id for each in report.answers)}.issubset(offered):
+    if not {each.id for each in report.answers}.issubset(offered):
         raise bad_ticket("A report may only have ids from the `copies` that came with this ticket")
-    answers = dict.fromkeys(report.copied, "")
+    answers = {}
     errors = dict.fromkeys(offered, "the copy was not reported")
     for each in report.answers:
         if each.error:

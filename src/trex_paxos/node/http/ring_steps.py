@@ -31,8 +31,8 @@ from trex_paxos.node.core.read_pace import ReadPace
 from trex_paxos.node.core.reading import Read
 from trex_paxos.node.core.versions import is_version
 from trex_paxos.node.core.writing import TICK_MS, Lags, Write
-from trex_paxos.node.http.key_nodes import build_ring, nodes_asked, uncached
 from trex_paxos.node.http.tickets import bad_ticket, ticket_in, ticket_text
+from trex_paxos.node.http.views import build_ring, nodes_asked, uncached
 from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.body import body_of
 from trex_paxos.runtime.http.errors import RefusedError
@@ -176,7 +176,7 @@ def _machine_of(about: OfStep, text: str, cluster: bytes) -> Write | Read:
     if machine is None or (ticket.ring, machine.key, machine.cluster) != (about.ring, key, cluster):
         raise bad_ticket("The ticket is of another write or read. Begin each without a ticket")
     attempts = (*machine.owners.values(), machine.voters)
-    if not machine.carries_stamps or any(each.failures < 0 for each in attempts):
+    if any(each.failures < 0 for each in attempts):
         raise bad_ticket()
     machine.sender = about.sender
     machine.ends_ms = min(machine.ends_ms, _now_ms() + int(1000 * WAIT_S_MAX))

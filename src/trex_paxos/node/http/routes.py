@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 import anyio
 from anyio.abc import TaskGroup
@@ -34,15 +34,18 @@ from trex_paxos.listeners.writes.parameters import (
 )
 from trex_paxos.listeners.writes.rights import check_role
 from trex_paxos.listeners.writes.sender import WriteSender
+from trex_paxos.node.core.labels import NEEDS_STAMPS
 from trex_paxos.node.http.answers import NodeAnswers
 from trex_paxos.node.http.caller import NodeCaller
 from trex_paxos.node.http.hold import hold
-from trex_paxos.node.http.key_nodes import uncached
 from trex_paxos.node.http.node_tickets import copies_in, ticket_of
+from trex_paxos.node.http.views import uncached
 from trex_paxos.node.http.work import WorkRequest
 from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.body import body_of
-from trex_paxos.runtime.http.errors import JSON
+from trex_paxos.runtime.http.errors import JSON, RefusedError
+
+T = TypeVar("T")
 
 REPORT_BYTES_MAX: Final = 8 << 20
 """Maximum size of a request for work. The ticket in the request has about 26 bytes for each range
@@ -52,6 +55,18 @@ ANSWER_BYTES_MAX: Final = 128 << 10
 """Maximum size of a request that begins or ends an answer. These requests are decoded without
 waiting for a thread.
 """
+
+
+def _decoded(body: bytes, kind: type[T], old_field: str) -> T:
+    """As ``json_of``. The error for ``old_field``, which only a node without stamps sends, says how
+    to convert that node."""
+    try:
+        return json_of(body, kind)
+    except RefusedError:
+        if f'"{old_field}"'.encode() in body:
+            why = f"`{old_field}` is not supported. {NEEDS_STAMPS}"
+            raise RefusedError(400, "invalid", why) from None
+        raise
 
 
 class NodeRoutes:
@@ -100,7 +115,7 @@ class NodeRoutes:
         """
         about = self._admitted(request)
         body = await body_of(request, CONFIG_VALUE_BYTES_MAX, BODY_S)
-        new = await self._aside(json_of, body, NodeFields)
+        new = await self._aside(_decoded, body, NodeFields, "has_data")
         answer = await hold(self._node(request, about.id, about.wait_s), new)
         return uncached(encode(answer), answer.slot)
 
@@ -113,7 +128,7 @@ class NodeRoutes:
         """
         about = self._admitted(request)
         body = await body_of(request, REPORT_BYTES_MAX, BODY_S)
-        report = await self._aside(json_of, body, WorkReport)
+        report = await self._aside(_decoded, body, WorkReport, "copied")
         ticket = await self._aside(ticket_of, about.id, report)
         copied = await self._aside(copies_in, report, ticket)
         # A short wait for work must not make a step fail.

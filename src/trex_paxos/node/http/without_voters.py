@@ -34,7 +34,7 @@ def ask_peer(ticket: WorkTicket, me: NodeProcess, view: NodeRing) -> bool:
     if view.slot < ticket.peer_stamp:
         ticket.status = "down"
         return True
-    is_current = me.status_in(view, sure_lease=0) == "current"
+    is_current = me.status_in(view) == "current"
     question = question_to_peer(me, view, ticket.questions) if is_current else None
     if question is None:
         return False

@@ -23,6 +23,7 @@ from trex_paxos.listeners.writes.sender import no_lease
 from trex_paxos.node.core import actions
 from trex_paxos.node.core.asking import Asking
 from trex_paxos.node.core.fitness import Fitness
+from trex_paxos.node.core.labels import NEEDS_STAMPS
 from trex_paxos.node.core.lapsing import Lapsing
 from trex_paxos.node.core.part import Part
 from trex_paxos.node.core.process import NodeProcess
@@ -121,9 +122,11 @@ class WorkRequest:
 
     def _process(self, view: NodeRing) -> NodeProcess:
         report = self._report
+        # A listener of 0.13.0 may have held it. Its missing label must not count as lost data.
+        if not view.carries_stamps(view.members[self._node.name]):
+            raise RefusedError(400, "invalid", NEEDS_STAMPS)
         me = self._node.process(view, report.lease, report.label)
-        if me.carries_stamps:
-            me.show_label(report.label, report.lease)
+        me.show_label(report.label, report.lease)
         if report.step_down:
             me.give_up(report.step_down)
         return me

@@ -49,12 +49,10 @@ def test_a_write_needs_a_majority_but_one_of_two(replicas, wanted):
 def test_a_write_goes_to_live_owners_and_a_read_to_current_ones():
     log = NodeLog()
     key = log.key_of("abc")
-    written = log.view.writers(key)
     log.expire("a")
     assert ids(log.view.writers(key)) == "bc" and not log.view.why_too_few(key)
     log.start("a")
     assert (ids(log.view.writers(key)), ids(log.view.readers(key))) == ("abc", "bc")
-    assert ids(log.view.missing(key, written)) == "a"
     log.expire("b")
     assert log.view.why_too_few(key).endswith("that a write needs. Not current: a and b")
     assert NodeLog("a").view.why_too_few(key).endswith("Start more nodes")
@@ -64,12 +62,11 @@ def test_a_started_plan_adds_writers_and_tells_who_loses():
     log = NodeLog()
     key = log.key_of("abc")
     log.ask("leave", "a")
-    assert not log.view.is_losing("a", key_token(key)) and not log.view.is_leaving("a")
+    assert not log.view.is_losing("a", key_token(key))
     log.step()
     view = log.view
     assert (ids(view.writers(key)), ids(view.readers(key))) == ("abcd", "abc")
     assert view.is_losing("a", key_token(key)) and not view.is_losing("b", key_token(key))
-    assert view.is_leaving("a") and not view.is_leaving("b")
 
 
 def test_the_runner_is_the_oldest_live_node_with_a_listener():

@@ -227,14 +227,6 @@ MUTANTS = (
         STAMPED + "the_store_serves_while_the_voters_are_away_and_nobody_copies_afterwards",
     ),
     one(
-        "faults-stuck-holds-up-copies",
-        "a stuck node for which copies wait goes down, even if it is needed",
-        FITNESS,
-        "if not me.carries_stamps and any(",
-        "if False and any(",
-        REPORTS + "a_stuck_node_without_stamps_does_not_hold_up_a_return",
-    ),
-    one(
         "faults-busy-wait",
         "a node that waits does not load its label again and again",
         HOLDING,

@@ -223,8 +223,8 @@ MUTANTS = (
         "stamps-copy-waits-for-all",
         "a copy waits for no node that carries stamps",
         TRANSFERS,
-        "awaited = view.without_stamps if",
-        "awaited = view.nodes if",
+        "awaited = view.without_stamps ",
+        "awaited = view.nodes ",
         STAMPED + "a_copy_tells_its_source_of_the_epoch_and_waits_for_nobody",
     ),
     one(
@@ -259,22 +259,6 @@ MUTANTS = (
         "if not all(map(view.carries_stamps, view.writers(self.key))):",
         "if False:",
         STORY + "a_returning_owner_without_stamps_confirms_no_read",
-    ),
-    one(
-        "stamps-mixed-by-hand",
-        "a node that copies do not wait for asks the voters for a write without stamps",
-        PROCESS,
-        "return self.carries_stamps or view.is_leaving",
-        "return view.is_leaving",
-        STORY + "a_node_with_stamps_asks_the_voters_for_a_write_without",
-    ),
-    one(
-        "stamps-mixed-source",
-        "a copy without a stamp waits until its source has seen the epoch",
-        TRANSFERS,
-        "[*view.without_stamps, *sources]",
-        "view.without_stamps",
-        STORY + "a_copy_without_a_stamp_waits_until_its_source_has_seen_the_epoch",
     ),
     # --- ST13
     one(

@@ -173,24 +173,6 @@ MUTANTS = (
         "STARTING",
         STAYS_JOINED,
     ),
-    row(
-        "owner-unseen",
-        "a removed node without labels does not join again",
-        "Ownership.UNSEEN",
-        "SEEN_AS_OWNER",
-        "OWNER",
-        "UNSEEN",
-        OF_THE_PART + "a_removed_node_does_not_join_again_but_one_that_was_joining_does",
-    ),
-    row(
-        "owner-forgotten",
-        "a node that was seen as an owner is remembered as one",
-        "Ownership.OWNER",
-        "SEEN_AS_OWNER",
-        "OWNER",
-        "UNSEEN",
-        OWNER,
-    ),
     # --- the events
     one(
         "holding-any-event",
@@ -204,7 +186,7 @@ MUTANTS = (
         "holding-label-not-read-again",
         "the label is read again after a wait",
         HOLDING,
-        "if me.carries_stamps and self.phase is Phase.WAITING:",
+        "if self.phase is Phase.WAITING:",
         "if False:",
         OF_THE_PART + "a_wait_after_the_grant_is_followed_by_a_look_at_the_label",
     ),
