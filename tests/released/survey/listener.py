@@ -50,6 +50,7 @@ def lines(checkout: Path) -> set[str]:
         if web := opened.get("--http"):
             session.lines.update(ports.api(web))
             _requests(session, web)
+            _holders(session, web)
             _render(session, cluster, web)
             _nodes(session, web)
         _sql(session, cluster)
@@ -100,6 +101,26 @@ def _requests(session: Session, web: Port) -> None:
     session.request(web, "GET /v1/ring/pick", "/v1/ring/pick?key=apple")
     session.request(web, "GET /v1/partitions/route", "/v1/partitions/route?group=jobs&key=first")
     session.request(web, "POST /v1/sql", body={"sql": "SELECT 1"})
+
+
+def _holders(session: Session, web: Port) -> None:
+    """A lock and an election, each with a holder and a waiter, and a member that reports."""
+    if f"route {web.name} PUT /v1/locks/{{name}}" not in session.lines:
+        return
+    leases = [
+        session.request(web, "POST /v1/leases", body={"ttl_ms": 600_000})["lease"] for _ in range(5)
+    ]
+    unused = iter(leases)
+    for path in ("/v1/locks", "/v1/elections"):
+        for value in ("holds", "waits"):
+            asked = f"{path}/web?lease={next(unused)}"
+            session.request(web, f"PUT {path}/{{name}}", asked, {"value": value})
+        session.request(web, f"GET {path}/{{name}}", f"{path}/web")
+    own = f"reports?lease={next(unused)}"
+    session.request(web, "PUT /v1/registrations/{id}", f"/v1/registrations/{own}", {"zone": "b"})
+    session.request(web, "PUT /v1/health/{id}", f"/v1/health/{own}", {"status": "passing"})
+    for lease in leases:
+        session.request(web, "DELETE /v1/leases/{lease}", f"/v1/leases/{lease}")
 
 
 def _render(session: Session, cluster: Any, web: Port) -> None:
