@@ -183,10 +183,3 @@ async def test_waiters_cannot_use_up_the_requests_of_holders(web, monkeypatch):
     assert (await web.put(f"locks/full?lease={late}&block=1")).error == (503, "busy")
     await web.delete(f"leases/{holder}")
     assert (await waits).status == 200
-
-
-async def test_a_listener_that_only_reads_says_how_to_allow_locks(cluster, tmp_path):
-    async with serving(cluster, tmp_path, False) as web:
-        for kind in ("locks", "elections", "registrations", "health"):
-            answer = await web.put(f"{kind}/a?lease=1")
-            assert answer.status == 405 and "--http-write" in answer.json["message"]

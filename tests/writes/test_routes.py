@@ -269,12 +269,12 @@ async def test_without_the_option_the_error_names_it(web):
         reads = Caller(sock.getsockname()[1])
         paths = json.loads((await web.get("openapi.json")).body)["paths"]
         writes = [
-            (method.upper(), path.removeprefix("/v1/").format(key="a", id="a", lease=1))
+            (method.upper(), path.removeprefix("/v1/").format(key="a", id="a", name="a", lease=1))
             for path, methods in paths.items()
             for method in methods
             if method != "get" and path not in ("/v1/sql", "/v1/ring/step")
         ]
-        assert len(writes) == 12
+        assert len(writes) == 16
         for method, path in writes:
             answer = await reads.write(method, path)
             assert answer.error == (405, "method_not_allowed")

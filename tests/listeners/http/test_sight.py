@@ -31,6 +31,7 @@ from trex_paxos.core.metadata.commands import (
     Txn,
 )
 from trex_paxos.listeners.http import app, resources, watch
+from trex_paxos.listeners.http.operation_ids import OPERATION_IDS
 
 __all__ = ["backbone"]
 pytestmark = pytest.mark.anyio
@@ -199,6 +200,7 @@ async def test_no_route_shows_anything_hidden_and_a_new_one_is_closed(
     new = resources.Resource("/v1/new", *whole[1:5])
     monkeypatch.setattr(app, "RESOURCES", (*resources.RESOURCES, new))
     monkeypatch.setitem(app._LIMIT_THEIR_READS, "GET", (*app._LIMIT_THEIR_READS["GET"], new.path))
+    monkeypatch.setitem(OPERATION_IDS, "GET /v1/new", "getNew")
     statuses = {}
     async with limited(backbone, tmp_path) as here:
         for path, methods in (await here.web.ask("/v1/openapi.json")).json["paths"].items():
@@ -212,7 +214,7 @@ async def test_no_route_shows_anything_hidden_and_a_new_one_is_closed(
                 if path == "/v1/changes":
                     body, status = str(await followed(here.web, "since=0", 0)).encode(), 200
                 else:
-                    url = f"{path.format(key='hidden', id='hidden')}?{query}"
+                    url = f"{path.format(key='hidden', id='hidden', name='hidden')}?{query}"
                     answer = await here.web.ask(url, method.upper())
                     body, status = answer.body, answer.status
                 assert b"-hidden" not in body, path
