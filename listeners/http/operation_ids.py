@@ -35,7 +35,6 @@ OPERATION_IDS: Final = {
     "GET /v1/ring/pick": "pickMember",
     "GET /v1/ring/owner": "getKeyOwners",
     "GET /v1/partitions/route": "routeToPartition",
-    "GET /v1/ring/nodes": "getKeyNodes",
     "POST /v1/ring/step": "takeStoreStep",
     "PUT /v1/nodes/{id}": "holdNode",
     "POST /v1/nodes/{id}/work": "getNodeWork",
