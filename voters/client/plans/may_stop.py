@@ -69,10 +69,7 @@ def _why_silent(view: NodeRing, names: Sequence[str]) -> str:
     why = f"No sign of work within {RUNNING_S:g} s from {named(names)}"
     rows = (view.members[name] for name in names)
     if any(row.node is not None and not row.node.listens for row in rows):
-        why += (
-            ". A node that uses HTTP gives that sign by requesting work, if its listener is newer "
-            "than TRex 0.3.0"
-        )
+        why += ". A node that uses HTTP gives that sign by requesting work"
     return why
 
 

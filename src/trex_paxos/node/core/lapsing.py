@@ -34,8 +34,7 @@ class Lapsing(Part):
     are only shown to operators.
 
     The task notes in a word against its own node that the node has stored a write since, and
-    deletes words that nobody repeats. A node of version 0.4.0 does neither, so each node also
-    deletes the words that it has passed on.
+    deletes words that nobody repeats: those against its own node, and those that it has passed on.
     """
 
     watched: dict[str, tuple[int, int]] = field(default_factory=dict)

@@ -35,9 +35,9 @@ class Complaint(msgspec.Struct, frozen=True, array_like=True):
 
     The writer tells the owners that do answer, because a gateway cannot write to the voters.
 
-    If too few owners have answered, the lease is in ``lone_lease`` and ``lease`` is 0, so that
-    nodes of 0.4.0 drop the complaint. Such a complaint, and any from a gateway, is only one
-    writer's *word*, which is shown to operators but takes no node out (``metadata.nodes.words``).
+    If too few owners have answered, the lease is in ``lone_lease`` and ``lease`` is 0. Such a
+    complaint, and any from a gateway, is only one writer's *word*, which is shown to operators but
+    takes no node out (``metadata.nodes.words``).
     ``word_slot`` is then the slot of the earlier word that the writer has seen (0: none). For any
     other complaint, ``word_slot`` is None.
     """

@@ -1,7 +1,6 @@
 """The ticket of a node that works over HTTP: the state of the parts of the node's machine.
 
-Listeners of 0.3.0 know only the fields ``name``, ``lease``, ``status`` and ``progress``. So a
-ticket that crosses an upgrade, in either direction, is valid and has no progress.
+A ticket may cross an upgrade in either direction, so a new field needs a default.
 """
 
 from __future__ import annotations
