@@ -144,25 +144,24 @@ def _listeners(session: Session) -> None:
 
 
 def _nodes(session: Session, web: Port) -> None:
-    """Two nodes without data, in the first form of the protocol, which all releases speak."""
+    """Two nodes without data."""
     if f"route {web.name} PUT /v1/nodes/{{id}}" not in session.lines:
         return
     session.trex("ring create", "store --prefix store- --replicas 2 --min-current 1")
     reports = {}
     for node in NODES:
         lease = session.request(web, "POST /v1/leases", body={"ttl_ms": 600_000})["lease"]
-        held = {"lease": lease, "has_data": False, "disk": node, "zone": node}
-        session.request(web, "PUT /v1/nodes/{id}", f"/v1/nodes/{node}", held)
-        reports[node] = {"lease": lease}
+        held = {"lease": lease, "label": "", "zone": node}
+        label = session.request(web, "PUT /v1/nodes/{id}", f"/v1/nodes/{node}", held)["label"]
+        reports[node] = {"lease": lease, "label": label}
 
     def have_joined() -> bool:
-        statuses = {_work(web, node, report) for node, report in reports.items()}
+        statuses = {_work(web, node, reports) for node in reports}
         return statuses == {"current"} and not session.trex(
             "ring plans", "--ring store", keep=False
         )
 
     until(have_joined)
-    session.request(web, "GET /v1/ring/nodes", "/v1/ring/nodes?ring=store&key=apple")
     session.request(web, "GET /v1/members")
     session.trex("ring", "--ring store")
     session.trex("ring health", "--ring store")
@@ -175,12 +174,23 @@ def _nodes(session: Session, web: Port) -> None:
     session.trex("ring plans", "--ring store")
 
 
-def _work(web: Port, node: str, report: dict) -> str:
-    """Ask for a node's work, put into ``report`` that it is done, and return the node's status."""
-    status, text = web.ask("POST", f"/v1/nodes/{node}/work?wait=50ms", report)
-    assert status == 200, text
-    work = json.loads(text)
-    report |= {"ticket": work["ticket"], "copied": [each["id"] for each in work["copies"]]}
+def _work(web: Port, node: str, reports: dict[str, dict]) -> str:
+    """Ask for a node's work, put into its report that it is done, and return the node's status."""
+
+    def post(path: str, body: dict) -> dict:
+        status, text = web.ask("POST", f"/v1/{path}", body)
+        assert status == 200, text
+        return json.loads(text)
+
+    def copied(source: str, stamp: str) -> dict:
+        own = reports[source]
+        begun = post(f"answers/{source}/begin", {"lease": own["lease"], "stamp": stamp})
+        end = {"ticket": begun["ticket"], "label": own["label"], "heard": begun["heard"]}
+        return {"id": source, "stamp": post(f"answers/{source}/end", end)["stamp"]}
+
+    work = post(f"nodes/{node}/work?wait=50ms", reports[node])
+    answers = [copied(each["id"], each["stamp"]) for each in work["copies"]]
+    reports[node] |= {"ticket": work["ticket"], "answers": answers}
     return work["status"]
 
 
