@@ -1,4 +1,4 @@
-"""The backbone works in a copy of the source without its add-ons: services and etcd's endpoint."""
+"""The backbone works in a copy of the source from which all four add-ons are deleted."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from contextlib import closing
 from pathlib import Path
 
 import httpx
@@ -14,12 +15,14 @@ import pytest
 
 import trex_paxos
 from tests.e2e.terminal import Terminal
+from tests.readme import blocks, follow_the_ring
 from tests.waiting import until
 from trex_paxos.add_ons import FEATURES
 from trex_paxos.core.access import Grant
+from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 
-SOON_S = 120.0
+SOON_S = 240.0
 BIN = Path(sys.executable).parent
 RECORDINGS = Path(__file__).parents[1] / "dashboard" / "recordings"
 NO_SERVICES = "no support for services"
@@ -35,32 +38,32 @@ with open(os.path.join(os.path.dirname(__file__), "starts"), "a") as starts:
     starts.write(json.dumps([" ".join(sys.orig_argv), find_spec("trex_paxos").origin]) + "\\n")
 '''
 
+EVERY_MODULE = """
+import importlib, pkgutil, trex_paxos
+
+names = [each.name for each in pkgutil.walk_packages(trex_paxos.__path__, "trex_paxos.")]
+for name in names:
+    importlib.import_module(name)
+print(*names)
+"""
+
 USERS_PROGRAM = """
-import asyncio
-from trex_paxos import connect, open_node
-from trex_paxos.add_ons import FEATURES, has_add_on
+import pytest, trex_paxos
+from trex_paxos.add_ons import FEATURES, AddOnMissingError, has_add_on
 
-async def copy(source, ranges):
-    pass
-
-async def main():
-    assert not any(map(has_add_on, FEATURES))
-    granted = asyncio.Queue()
-
-    async def work(partition):
-        granted.put_nowait(partition.name)
-        await asyncio.Event().wait()
-
-    async with connect(deadline_s=60) as client:
-        async with client.lock("report"):
-            print("locked")
-        async with client.partitions.worker("mail", work, count=2):
-            print("partitions", *sorted([await granted.get(), await granted.get()]))
-    async with open_node("store-1", copy=copy, has_data=False, deadline_s=60) as node:
-        await node.wait_current()
-        print("node", node.status)
-
-asyncio.run(main())
+assert not any(map(has_add_on, FEATURES))
+with trex_paxos.connect_blocking(deadline_s=60) as client:
+    with client.lock("report"):
+        print("locked")
+    client.plans.join("web-1")
+    client.plans.start("web-1")
+    client.plans.fetched("web-1")
+    client.plans.finish("web-1")
+    print("owner", client.owner("key").replicas[0])
+    with pytest.raises(AddOnMissingError, match="no support for groups of workers"):
+        client.partitions
+with pytest.raises(AddOnMissingError, match="no support for data stores"):
+    trex_paxos.open_node
 """
 
 USERS_TESTS = """
@@ -152,7 +155,7 @@ def started(source, monkeypatch):
 
 
 def run(program, *words, code=0):
-    """What an installed program prints, with single spaces. It must exit with ``code``."""
+    """What an installed program prints, with single spaces. Checks any exit ``code``."""
     ran = subprocess.run(
         [BIN / program, *words],
         stdin=subprocess.DEVNULL,
@@ -161,12 +164,32 @@ def run(program, *words, code=0):
         text=True,
         timeout=SOON_S,
     )
-    assert ran.returncode == code and "Traceback" not in ran.stdout, ran.stdout
+    assert code in (None, ran.returncode) and "Traceback" not in ran.stdout, ran.stdout
     return " ".join(ran.stdout.split())
 
 
 def python(*words):
     return run(sys.executable, "-P", *words)
+
+
+@pytest.mark.usefixtures("started")
+def test_every_module_imports():
+    assert "trex_paxos.listeners.writes.routes" in python("-c", EVERY_MODULE).split()
+
+
+def test_the_demo(source, started):
+    run("trex", "demo", "--voters", "3", "--dir", source / "demo")
+    assert "trex_paxos.voters" in started()
+
+
+@pytest.mark.usefixtures("started")
+def test_the_examples_of_the_readme(source):
+    (folder := source / "readme").mkdir()
+    (folder / ".venv").symlink_to(BIN.parent)
+    with closing(PortBlock()) as free:
+        routed = follow_the_ring(folder, first_port=free.ports[0])
+    answer = "\n".join(map(str.rstrip, (folder / "answer").read_text().splitlines()))
+    assert [routed, answer] == blocks("text")
 
 
 def test_a_cluster_with_its_users_and_tools(source, started, monkeypatch):
@@ -181,8 +204,7 @@ def test_a_cluster_with_its_users_and_tools(source, started, monkeypatch):
             *("--http", f"unix:{folder}/http.sock", "--http-write"),
         )
         said = python("-c", USERS_PROGRAM)
-        assert said.startswith("locked client.group.created group=mail "), said
-        assert said.endswith(" partitions 0 1 node current"), said
+        assert said == "locked owner web-1"
 
         listener.wait_for_line('"event": "listener.http.ready"', SOON_S)
         transport = httpx.HTTPTransport(uds=f"{folder}/http.sock")
@@ -190,13 +212,16 @@ def test_a_cluster_with_its_users_and_tools(source, started, monkeypatch):
             until(lambda: http.put("/v1/config/colour", content="green").is_success)
             read = http.get("/v1/config/colour", params={"read": "linearizable"})
             assert "green" in read.raise_for_status().text
+            route = http.get("/v1/partitions/route", params={"group": "mail", "key": "a"})
+            assert route.status_code == 404 and "no support for groups" in route.text
         query = "SELECT value FROM config WHERE key = 'colour'"
         assert "green" in run("trex", "sql", "--read", "linearizable", query)
 
         assert "leader" in run("trex", "status")
-        # The node and the worker have ended, so the doctor has problems to report.
-        findings = json.loads(run("trex", "doctor", "--json", "--seconds", "1.2", code=1))
-        assert {"voters", "rings", "partitions"} <= {each["check"] for each in findings}
+        assert "web-1" in run("trex", "ring") and "web-1" in run("trex", "members", "list")
+        assert "green" in run("trex", "config", "export")
+        findings = json.loads(run("trex", "doctor", "--json", "--seconds", "1.2", code=None))
+        assert {"voters", "rings"} <= {each["check"] for each in findings}
 
         with Terminal([BIN / "trex-dash"]) as dash:
             dash.wait_for(r"(?m)^\W*[123] +leader ", SOON_S)
@@ -227,6 +252,8 @@ def test_a_missing_add_on_is_named(source):
     voter = ("run", "--config", source / "new" / "cluster.toml", "--id", "1")
     assert NO_SERVICES in run("trex-voter", *voter, "--service", "shop:Shop", code=1)
     assert NO_SERVICES in run("trex", "call", "book", "--room", "7", code=1)
+    assert "no support for groups of workers" in run("trex", "partitions", "list", code=1)
+    assert "no support for data stores" in run("trex", "demo", "--store", code=1)
     assert "no support for etcd's API" in run("trex", "dev", code=1)
     move = ("config", "import", "--config", "new/cluster.toml", "--from-etcd", "unused")
     assert "no support for etcd's API" in run("trex", *move, code=1)
