@@ -114,6 +114,8 @@ class Kubectl:
             case ["delete", "pod", "-l", "app=trex,part=listener"]:
                 self.cluster.pods[LISTENER].kill()
                 self.cluster.start(LISTENER)
+            case ["annotate", "pod", "-l", "app=trex,part=admin", "--overwrite", _]:
+                self.cluster.create(pods.ADMIN)  # the kubelet refreshes the pod's files
             case ["rollout", "status", "statefulset/trex", *_]:
                 for pod in PODS:
                     self.cluster.until_ready(pod)

@@ -12,7 +12,6 @@ import pytest
 
 from tests.e2e.operations.kubectl import Kubectl
 from tests.e2e.operations.pods import (
-    ADMIN,
     DEADLINE_S,
     KUBECTL,
     LISTENER,
@@ -63,8 +62,7 @@ def confirmed(kubectl, block):
 
 
 def admin(kubectl, script):
-    """Run ``script`` in the admin pod, with the current ConfigMap and Secret."""
-    kubectl.cluster.create(ADMIN)
+    """Run ``script`` in the admin pod, whose files change only if a recovery refreshes them."""
     return kubectl.cluster.execute(PATIENT + script)
 
 
