@@ -157,7 +157,7 @@ def open_node_blocking(
     name: str,
     *,
     copy: Callable[[Peer, TokenRanges], object],
-    has_data: None = None,
+    has_data: bool | None = None,
     disk: str = "",
     delete: Callable[[TokenRanges], object] | None = None,
     address: str | None = None,

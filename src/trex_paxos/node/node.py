@@ -123,7 +123,7 @@ async def open_node(
     name: str,
     *,
     copy: Callable[[Peer, TokenRanges], Awaitable[object]],
-    has_data: None = None,
+    has_data: bool | None = None,
     disk: str = "",
     delete: Callable[[TokenRanges], Awaitable[object]] | None = None,
     address: str | None = None,

@@ -45,7 +45,7 @@ from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.body import body_of
 from trex_paxos.runtime.http.errors import JSON, RefusedError
 
-T = TypeVar("T")
+T = TypeVar("T", NodeFields, WorkReport)
 
 REPORT_BYTES_MAX: Final = 8 << 20
 """Maximum size of a request for work. The ticket in the request has about 26 bytes for each range
