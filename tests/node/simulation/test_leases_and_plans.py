@@ -280,7 +280,7 @@ def test_a_copy_waits_only_for_the_nodes_without_stamps():
         hang(world, "stream", "ac")
         world.start("b")
         world.tasks.run(1000)
-        assert status(world, "b") == "returning"
+        assert status(world, "b") == "returning" and not world.seen["copied"]
         release(world, "stream", "a")
         world.run_until(lambda: status(world, "b") == "current", 500)
 
