@@ -1,8 +1,8 @@
 """The log events of all releases, and the events that today's source can log.
 
-Users' alerts name these events, so none may vanish. For a release, add what
-``python -m tests.released.log_events`` prints to ``log_events.list``, and by hand each new event
-whose name the code puts together.
+Users' alerts name these events, so one may leave ``log_events.list`` only with a step in the
+changelog. For a release, add what ``python -m tests.released.log_events`` prints to that list, and
+by hand each new event whose name the code puts together.
 """
 
 from __future__ import annotations
