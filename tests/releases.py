@@ -60,5 +60,5 @@ def unpack(archive: tarfile.TarFile, folder: Path) -> None:
 
 
 def environment_of(checkout: Path) -> dict[str, str]:
-    """The environment in which ``python -m voters`` and the like run the code of ``checkout``."""
+    """The environment in which TRex's programs run the code of ``checkout``."""
     return {"PYTHONPATH": str(checkout / "src" if (checkout / "src").is_dir() else checkout)}

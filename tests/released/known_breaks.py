@@ -4,4 +4,12 @@ Each line has a phrase from its step under "What you must do" in the changelog. 
 where users gain by the break, and never just to make a test pass.
 """
 
-BREAKS: dict[str, str] = {}
+_STAMPS = "move them to stamps"
+_RELEASE = "Remove calls of a lock's `release()`"
+
+BREAKS: dict[str, str] = {
+    "python trex_paxos.node:BlockingNode.may_acknowledge(self, key, written)": _STAMPS,
+    "python trex_paxos.node:Node.may_acknowledge(self, key, written)": _STAMPS,
+    "python trex_paxos.voters:HeldClaim(name, token, lease, *, _keeper=)": _RELEASE,
+    "python trex_paxos.voters:HeldClaim.release(self)": _RELEASE,
+}

@@ -160,6 +160,7 @@ def test_member_ring_and_lease_verbs(fake):
 
 
 def test_leader_handover_and_snapshot(fake):
+    fake.vote(1, 2, 3, 4, 5)
     (row,) = Ran("leader", "--json").rows
     assert row["leader"] == 1 and "fixed" in row
     assert Ran("leader").out.split()[:3] == ["leader", "ballot", "committed"]
@@ -543,7 +544,7 @@ def test_a_variable_never_means_two_things():
     known = {"TREX_DIR", "TREX_COUNT", "TREX_VOTERS"}
     meanings: dict[str, set[str]] = {}
     for _, option in options():
-        if isinstance(option.envvar, str):
+        if isinstance(option.envvar, str) and not option.hidden:  # a hidden one has no help
             meanings.setdefault(option.envvar, set()).add(option.help)
     for text in meanings.pop("TREX_CREDENTIALS"):  # with several groups, there is one for each
         assert text.startswith("Folder of your certificate and keys")

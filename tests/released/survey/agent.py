@@ -87,7 +87,7 @@ def tour(session: Session, cluster: Any) -> None:
         return
     with tempfile.TemporaryDirectory() as folder:  # a socket's path has at most 107 bytes
         run_dir = "--run-dir", folder
-        agent = cluster.start("agent", "dashboard.cli", "agent", "run", file, *run_dir)
+        agent = cluster.start("agent", "trex_paxos.dashboard.cli", "agent", "run", file, *run_dir)
         until(Path("agent.reloaded").exists, PATIENT_S, explain=lambda: agent.output)
         until(lambda: _states(session, folder) == {"up"}, PATIENT_S, explain=lambda: agent.output)
         session.trex("agent status", f"--run-dir {folder}")

@@ -110,7 +110,7 @@ def _kept_member(session: Session, cluster: Any) -> None:
     if not session.has("trex members drain"):
         return
     join = "members", "join", "kept", "--keep", "--grace", "1h", "--ttl", "600", "--json"
-    holder = cluster.start("holder", "dashboard.cli", *join)
+    holder = cluster.start("holder", "trex_paxos.dashboard.cli", *join)
     lease = holder.wait_for_line(r'"lease": ?(\d+)', PATIENT_S)[1]
     session.trex("members drain", "kept")
     session.trex("members drain", "kept --undo")

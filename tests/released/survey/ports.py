@@ -94,16 +94,10 @@ def _metrics(port: Port) -> Iterator[str]:
 
 def defined_metrics() -> Iterator[str]:
     """All metrics with their labels, also those that are emitted only during a fault."""
-    # The second release has them in another module, and the first has none.
-    for name in ("trex_core.monitoring.metrics", "trex_core.metrics"):
-        try:
-            module = import_module(name)
-        except ModuleNotFoundError:
-            continue
-        for table in vars(module).values():
-            for each in table if isinstance(table, tuple) else ():
-                if isinstance(each, module.Metric):
-                    yield f"metric-definition {each.name} {each.kind}"
-                    labels = filter(None, each.label.split(","))
-                    yield from (f"metric-label {each.name} {label}" for label in labels)
-        return
+    module = import_module("trex_paxos.core.monitoring.metrics")
+    for table in vars(module).values():
+        for each in table if isinstance(table, tuple) else ():
+            if isinstance(each, module.Metric):
+                yield f"metric-definition {each.name} {each.kind}"
+                labels = filter(None, each.label.split(","))
+                yield from (f"metric-label {each.name} {label}" for label in labels)

@@ -16,7 +16,7 @@ def lines(checkout: Path) -> set[str]:
     session = Session(checkout)
     with session.cluster(3) as cluster:
         opened = session.ports("trex-voter run", "--http", "--health")
-        cluster.start("voter-1", "voters", "run", "--id", "1", *options(opened))
+        cluster.start("voter-1", "trex_paxos.voters", "run", "--id", "1", *options(opened))
         cluster.start_voters()
         session.trex("config put", "colour green")
         # The row of a voter that does not answer has other keys.
