@@ -70,6 +70,7 @@ async def serving(
 async def here(backbone, tmp_path):
     backbone.append(engine(LevelRaise(3)))
     async with serving(backbone, tmp_path / "http") as made:
+        await made.listener.wait_ready(DEADLINE_S)
         yield made
 
 
