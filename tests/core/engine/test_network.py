@@ -130,13 +130,13 @@ def test_a_download_puts_off_the_next_snapshot_but_not_for_ever(rounds, snapshot
     assert len({part.slot for _, _, part in group.sent[SnapshotPart]}) == snapshots
 
 
-def test_a_whole_part_replaces_its_pieces():
+def test_a_piece_may_overlap_the_bytes_that_are_held():
     group = downloading()
     _, source, asked = group.sent[AskLog][-1]
     group.hold()
-    group[source].receive(envelope(3, source, AskLog(asked.first, asked.digest, asked.parts)))
+    group[source].receive(envelope(3, source, AskLog(asked.first, asked.digest, asked.parts, 0)))
     group.settle()
-    assert pieces(group)[2:4] == [(0, 0), (1, 0)]
+    assert pieces(group)[1:4] == [(0, 64), (0, 0), (0, 128)]
     assert group.machines[3].data == group.machines[1].data
 
 

@@ -142,11 +142,11 @@ MUTANTS = (
     ),
     one(
         "engine-joins-pieces-that-overlap",
-        "P4: a whole part replaces the pieces that have come of it",
+        "P4: a piece replaces the bytes that it overlaps",
         CATCHUP,
         "download.begun[: part.offset] + part.data",
         "download.begun + part.data",
-        "core/engine/test_network.py::test_a_whole_part_replaces_its_pieces",
+        "core/engine/test_network.py::test_a_piece_may_overlap_the_bytes_that_are_held",
         dies_of="EngineFailedError",
     ),
     one(
