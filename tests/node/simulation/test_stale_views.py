@@ -16,7 +16,7 @@ IDLE_MS = max(TTL_MS, IDLE_MS_MIN)
 
 
 def shown(process):
-    return process.me.status_in(process.listener.view, process.sure_lease)
+    return process.me.status_in(process.listener.view)
 
 
 @pytest.mark.parametrize("is_idle", [True, False])
