@@ -33,8 +33,8 @@ async def test_without_a_leader_it_needs_a_majority():
 @pytest.mark.parametrize(
     ("leading", "digest"),
     [
-        pytest.param(False, replace(DIGEST, role="follower", age_ms=0), id="follower"),
-        pytest.param(True, replace(DIGEST, quorum_age_ms=5_000), id="deposed"),
+        pytest.param(False, replace(DIGEST, role="follower"), id="follower"),
+        pytest.param(True, replace(DIGEST, quorum_age_ms=5_000, age_ms=5_000), id="deposed"),
         pytest.param(True, replace(DIGEST, proposed=9), id="new"),
     ],
 )

@@ -361,7 +361,7 @@ EVERY_MESSAGE: tuple[m.PeerMessage, ...] = (
     m.Fetched(OWN, 11, BEFORE, (value("a"), value("b"))),
     m.HandOver(Ballot(1, 6, 3)),
     m.ChainReport(1024, CHAIN),
-    m.StaleJournal(2, 5),
+    m.StaleJournal(2, 5, 102),
 )
 
 

@@ -115,7 +115,8 @@ def cluster(tmp_path_factory):
 
 
 def test_the_api_has_a_program_for_each_use():
-    own_pages = ("add-ons/service-rules.md", "add-ons/store.md")  # these have their own programs
+    # These have their own programs.
+    own_pages = ("add-ons/service-rules.md", "add-ons/store.md", "monitoring.md")
     texts = (*PROGRAMS, *((API.parent / page).read_text() for page in own_pages))
     used = {name for name in trex_paxos.__all__ for text in texts if re.search(f"{name}[(`]", text)}
     assert used == set(trex_paxos.__all__) - {"read_cluster"}

@@ -222,10 +222,9 @@ async def test_an_archive_follows_another_where_that_is_now():
     pair.close()
 
 
-def test_an_archive_understands_a_voter_that_began_before_it_was_installed():
+def test_an_archive_decodes_its_settings_or_rejects_them():
     told = ArchiveSettings(("17",), {2: (("here", 4),)})
     assert decode_settings(told.encode()) == told
-    assert decode_settings(b'["17"]\n') == ArchiveSettings(("17",))
     with pytest.raises(ConfigError, match="cannot decode the settings"):
         decode_settings(b'{"archives": 7}')
 
