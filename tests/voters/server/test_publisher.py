@@ -180,7 +180,7 @@ def test_no_parts_are_sent_after_a_snapshot_is_installed():
 
 
 @pytest.mark.parametrize("early", [False, True])
-@pytest.mark.parametrize(("held", "indexes"), [(((1, b"\x15"),), [1, 3]), (None, [])])
+@pytest.mark.parametrize(("held", "indexes"), [(((1, b"\x15"),), [1, 3]), (None, range(5))])
 def test_a_follower_repairs_the_parts_that_are_missing(early, held, indexes):
     stream = Stream()
     if early:
