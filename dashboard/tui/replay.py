@@ -22,6 +22,7 @@ from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.snapshot import SnapshotError, decode_snapshot, read_header
+from trex_paxos.core.stream.freshness import NEVER
 from trex_paxos.core.stream.learner import LearnerConfig
 from trex_paxos.core.wire.messages import (
     CHAIN_BYTES,
@@ -31,6 +32,7 @@ from trex_paxos.core.wire.messages import (
     RepairRequest,
     SnapshotOffer,
     StreamRun,
+    StreamTip,
 )
 from trex_paxos.dashboard.health.evidence.heard import Clock, Opened
 from trex_paxos.dashboard.tui.feed import EventInbox, Feed, following
@@ -323,7 +325,7 @@ class _Replay:
                 tape.put(at_ms, (tape.voter, StreamRun(NO_BALLOT, first, chain, values, last, b"")))
                 self._delivered = max(self._delivered, last)
             case TipFrame(voter=voter, tip=tip):
-                tape.put(at_ms, (voter, tip))
+                tape.put(at_ms, (voter, _with_age(tip)))
             case ReportFrame(report=report):
                 tape.put(at_ms, (0, report))
             case EventFrame(event=event):
@@ -345,6 +347,19 @@ class _Replay:
                     self._delivered = slot
             case EndFrame():
                 pass
+
+
+def _with_age(tip: StreamTip) -> StreamTip:
+    """``tip`` with an age, without which it would confirm nothing. In recordings of 0.5.0 and
+    older, a voter reports only its last contact with a majority, and not if it votes alone."""
+    digest = tip.digest
+    if digest.age_ms is not None:
+        return tip
+    if tip.leading:
+        age_ms = 0 if len(digest.heard_ms) == 1 else max(0, digest.quorum_age_ms)
+    else:
+        age_ms = digest.quorum_age_ms if digest.role == "follower" else NEVER
+    return msgspec.structs.replace(tip, digest=msgspec.structs.replace(digest, age_ms=age_ms))
 
 
 @asynccontextmanager

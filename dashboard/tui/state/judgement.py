@@ -96,8 +96,6 @@ def findings(view: View) -> tuple[Finding, ...]:
 def copy_age(view: View) -> str:
     """How old the dashboard's copy is, if that matters. Voters without a majority still send
     heartbeats, but confirm nothing."""
-    if {each.tip.digest.age_ms for each in view.voters if each.tip} == {None}:
-        return ""  # an old recording has no ages
     ages_ms = [
         view.now_ms - each.heard_ms + age_in(each.tip)
         for each in view.voters

@@ -230,9 +230,7 @@ async def test_what_is_old_says_how_old_and_what_is_stale_is_dim():
             assert (stage.app.pane.opacity < 1) is stale
 
 
-@pytest.mark.parametrize(
-    ("age_ms", "words"), [(20_000, "data 20 s old"), (-1, "data unconfirmed"), (None, "live")]
-)
+@pytest.mark.parametrize(("age_ms", "words"), [(20_000, "data 20 s old"), (-1, "data unconfirmed")])
 async def test_the_tabs_of_the_copy_give_its_age_without_a_majority(age_ms, words):
     stage, test = staged()
     stage.app.view = heard({1: tip(1, age_ms=age_ms)})

@@ -40,7 +40,9 @@ def lines(checkout: Path) -> set[str]:
         port = session.ports("trex-voter run", "--http")["--http"]
         web = session.ports("trex-listener run", "--http")["--http"]
         service = "--service", "accounts:Accounts"
-        cluster.start("voter-1", "trex_paxos.voters", "run", "--id", "1", *service, "--http", port.address)
+        cluster.start(
+            "voter-1", "trex_paxos.voters", "run", "--id", "1", *service, "--http", port.address
+        )
         session.start_listener(cluster, "--http", web.address, "--http-write", "--http-insecure")
         until(port.is_ready)
         _commands(session, f"--group {cluster.config_path}")
