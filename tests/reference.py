@@ -51,7 +51,6 @@ INTERNAL = {
     "BlockingListener": "revoked vitals",
     "ClusterConfig": "cluster_id_bytes with_seats",
     "Driver": "behind change_seats connections lose opened",
-    "HeldClaim": "release",
     "HeldLease": "is_kept logs_loss revocations",
     "Listener": "revoked running vitals",
     "Ordered": "chunks edited find merged of",

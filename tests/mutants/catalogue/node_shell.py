@@ -136,7 +136,7 @@ MUTANTS = (
         POSITION,
         " and lease.held else 0",
         " else 0",
-        SILENCE + "[blocking-stamps]",
+        SILENCE + "[blocking]",
     ),
     one(
         "node-shell-lease-not-revived",
