@@ -48,13 +48,13 @@ from trex_paxos.core.wire.messages import (
     RevokeRequest,
     SnapshotNow,
     Status,
-    with_version,
 )
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
 from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.progress import Outflow
+from trex_paxos.runtime.net.sender_version import with_version
 from trex_paxos.runtime.net.sockets import AddressError
 from trex_paxos.voters.driver.arguments import check_request
 from trex_paxos.voters.driver.own_certificate import look_at

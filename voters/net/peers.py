@@ -63,12 +63,12 @@ from trex_paxos.core.wire.messages import (
     Prepare,
     RepairRequest,
     SealTold,
-    with_version,
 )
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.own_network import loopback_trouble
 from trex_paxos.runtime.net.resolver import address_to_bind, resolved
+from trex_paxos.runtime.net.sender_version import with_version
 from trex_paxos.voters.config import StartError
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook

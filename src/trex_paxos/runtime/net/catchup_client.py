@@ -31,7 +31,6 @@ from trex_paxos.core.wire.messages import (
     KeysRequest,
     RelayRequest,
     StatusRequest,
-    with_version,
 )
 from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.credentials import Credentials, other_end
@@ -40,6 +39,7 @@ from trex_paxos.runtime.net.gate import Gate
 from trex_paxos.runtime.net.inner_tls import InnerTls
 from trex_paxos.runtime.net.progress import PROGRESS_BYTES
 from trex_paxos.runtime.net.resolver import until_known
+from trex_paxos.runtime.net.sender_version import with_version
 from trex_paxos.runtime.net.tls_streams import open_tls
 
 CONNECT_S: Final = 2.0
