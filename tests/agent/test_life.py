@@ -240,7 +240,8 @@ def test_after_a_crash_it_names_its_old_lease(machine, trex_client):
     machine.process.wait()
     machine.start()
     machine.until(lambda: "old lease" in machine.row("a")["error"])
-    assert "old lease" in machine.do("unlist").err
+    ran = Ran("agent", "unlist")
+    assert ran.code == 1 and "a may still get requests" in ran.err and "old lease" in ran.err
     trex_client.revoke(trex_client.member("a").lease)
     machine.wait(a="stopped")
 
