@@ -47,6 +47,7 @@ from trex_paxos.listeners.sql.unix_socket import (
 from trex_paxos.listeners.store.database import Store
 from trex_paxos.runtime.logs import event_of
 from trex_paxos.runtime.net import unix
+from trex_paxos.version import VERSION
 
 ENDLESS = "SELECT sum(range) FROM range(100_000_000_000_000_000)"
 NAP_S = 90
@@ -660,7 +661,7 @@ async def test_a_client_gets_columns_rows_slot_and_lag(service):
         " 340282366920938463463374607431768211455::UHUGEINT FROM members WHERE id = 'm1'"
     )
     result = await query_socket_async(service.path, sql, at_least_slot=6, deadline_ms=5000)
-    assert service.requests == [Request(sql, 5000, 6)]
+    assert service.requests == [Request(sql, 5000, 6, sender_version=VERSION)]
     assert result.columns[:3] == ("id", "updated_slot", "attributes")
     assert result.types[:4] == ("VARCHAR", "BIGINT", "JSON", "INTEGER[]")
     assert (result.slot, result.lag) == (6, 2)

@@ -113,6 +113,7 @@ async def test_a_slow_attempt_goes_on_and_at_most_two_run_for_a_voter(monkeypatc
 async def test_a_silent_minority_does_not_take_the_whole_deadline(monkeypatch):
     monkeypatch.setattr(admin, "POLL_S", 0.001)  # too short for any voter: it must grow
     async with FakeCluster() as fake, connect(fake.config, folder(fake.config)) as client:
+        fake.vote(1, 2, 3)
         fake.silent = {3}
         found = await client.driver.statuses(NEVER_S, 0)
         assert [type(each) for each in found.values()] == [Status, Status, Unavailable]
