@@ -22,6 +22,7 @@ from trex_paxos.core.errors import BaseTrexError
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 RETURNED = {
+    "trex_paxos.voters.client.lost_event": ["LostEvent"],
     "trex_paxos.voters.client.recipes": ["Barrier", "Counter"],
     "trex_paxos.partitions.client.groups": ["Partitions"],
     "trex_paxos.voters.client.plans.api": ["Plans", "BlockingPlans"],
@@ -53,6 +54,7 @@ INTERNAL = {
     "Driver": "behind change_seats connections lose opened",
     "HeldLease": "is_kept logs_loss revocations",
     "Listener": "revoked running vitals",
+    "LostEvent": "end_block set",
     "Ordered": "chunks edited find merged of",
     "Plan": "effect last leavers",
     "ReadReplica": "apply_within",

@@ -110,8 +110,8 @@ def test_an_editable_install_works_without_links(without_links, tmp_path):
 import site, sys
 site.addsitedir({str(tmp_path / "site")!r})
 sys.path.append({sysconfig.get_path("purelib")!r})
-import trex_paxos.core.levels, trex_paxos.dashboard.fmt, trex_paxos.listeners, voters
-assert voters.connect is trex_paxos.connect
+import trex_paxos.core.levels, trex_paxos.dashboard.fmt, trex_paxos.listeners, trex_paxos.voters
+assert trex_paxos.voters.connect is trex_paxos.connect
 print(trex_paxos.core.levels.__file__)
 from trex_paxos.dashboard.cli.commands.deploy_files import Path, deploy_files
 deploy_files(Path({str(tmp_path / "written")!r}))

@@ -18,12 +18,11 @@ sleeps, so a longer timer would notice an expiry late."""
 
 
 class LostEvent:
-    """An event that is set when a lease is lost. Create it on the client's event loop.
-
-    ``lost_at_s`` returns the time, by ``clock_s``, at which the lease is lost unless it is renewed.
-    """
+    """An event that is set when a lease is lost."""
 
     def __init__(self, lost_at_s: Callable[[], float]) -> None:
+        """Create it on the client's event loop. ``lost_at_s`` returns the time, by ``clock_s``, at
+        which the lease is lost unless it is renewed."""
         self._lost_at_s = lost_at_s
         self._is_set = False
         self._for_tasks: Final = anyio.Event()

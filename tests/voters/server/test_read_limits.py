@@ -60,7 +60,7 @@ async def test_lists_and_ranges_are_cut_and_names_outside_are_refused(here, monk
             assert [each.id for each in await billing.members(read=read)] == OURS
         assert [each.name for each in await billing.locks()] == OURS
         done = await billing.txn(
-            compare=[ConfigRangeCompare("secrets/", "secrets0", False)], then=[ConfigRange("c", "")]
+            compare=[ConfigRangeCompare("secrets/", "shared/a", False)], then=[ConfigRange("c", "")]
         )
         assert done.held, "no key of secrets/ shows"
         assert [each.key for each in done.results[0].entries] == ["shared/a"]
@@ -73,6 +73,7 @@ async def test_lists_and_ranges_are_cut_and_names_outside_are_refused(here, monk
                 billing.wait_changed(name, 0),
                 billing.owner(name),
                 billing.txn(otherwise=[do.get(name)]),
+                billing.txn(compare=[ConfigRangeCompare(name, "secrets0", False)]),
                 billing.execute(KvTxn((KvCompare(name.encode(), b"", "value", ">"),))),
             ):
                 with pytest.raises(Unauthorized, match="may only read what begins with"):
