@@ -375,7 +375,7 @@ async def test_the_wait_for_a_slot_is_bounded_like_the_query(backbone, monkeypat
         asked.append(deadline_s)
         raise room.DeadlineError("not there")
 
-    monkeypatch.setattr(room.Listener, "wait_stored", wait_stored)
+    monkeypatch.setattr(room.Listener, "_wait_stored", wait_stored)
     own = tmp_path / "own"
     async with room.open_listener(
         backbone.cluster, folder(backbone.cluster, "listener"), name="x", directory=own
