@@ -300,7 +300,7 @@ def test_a_bare_object_is_one_of_its_own_unless_an_imported_module_has_it(monkey
 def test_a_constant_of_a_module_stays_that_object_until_a_command_changes_it(monkeypatch):
     from tests.service.objects.holding import holder
 
-    cls = holder()
+    cls = holder(not_state=("ADMIN",))  # or its change would fail the snapshot
     missing, admin = back_again([MISSING, ADMIN], cls)
     assert missing is MISSING and admin is ADMIN
     monkeypatch.setattr(ADMIN, "name", "changed")
