@@ -83,7 +83,9 @@ def test_a_machine_boots_is_renewed_by_vault_and_is_stolen(tmp_path):
         with pytest.raises(Unauthorized, match="shut out"):
             client.put("web/web-7/colour", "red")
         for step in (1, 2, 3):
+            seen = cluster.voter(1).line_count
             assert f"step {step} of 3" in site.type(ROTATE)
+            cluster.voter(1).wait_for_line(r"voter\.credentials\.read", DEADLINE_S, seen)
         agent.wait_for_line(r"listener\.keys\.missing.*shut out", DEADLINE_S)
 
 
