@@ -131,11 +131,11 @@ async def test_a_transaction_reads_only_within_the_limit(cluster, secure, client
             {"then": [{"get": {"key": name}}]},
             {"else": [{"member": {"member": name}}]},
             {"compare": [{"config": name, "value": "s"}]},
+            {"compare": [{"configs": name, "exists": False}]},
         ):
             assert (await app.post("txn", txn)).error == FORBIDDEN
         assert (await app.put(f"config/{name}", if_match='"1"')).error == FORBIDDEN
-    compare = [{"configs": "secret", "exists": False}]
-    answer = await app.post("txn", {"compare": compare, "then": [{"list": {}}, {"members": {}}]})
+    answer = await app.post("txn", {"then": [{"list": {}}, {"members": {}}]})
     assert answer.json[0]["result"] and b"app/seen" in answer.body and b"secret" not in answer.body
 
 
