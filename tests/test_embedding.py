@@ -352,6 +352,7 @@ client.put("a", "b")
 
 async def test_ctrl_c_ends_each_kind_of_waiting(fake, tmp_path, monkeypatch):
     """All calls wait in the same way, but what they then leave behind differs."""
+    fake.vote(*fake.config.voter_ids)
     answer, mute = fake._answer, set()
 
     def answered(voter, request):

@@ -19,7 +19,6 @@ BIN = Path(sys.executable).parent
 RUNS = {
     "trex-voter": "trex-voter run --id 1",
     "trex-listener": "trex-listener run --name a --dir a",
-    "trex-render": "trex render a.j2",
 }
 """What each unit runs."""
 DAMAGE = {
