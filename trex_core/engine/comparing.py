@@ -50,7 +50,7 @@ class Standing(Enum):
 
     SERVING = auto()
     UNDECIDED = auto()
-    """It differed from a majority before this start, and has not heard from those voters yet."""
+    """The voter differed from a majority before this start, and has not heard from them yet."""
     OUTVOTED = auto()
 
 
