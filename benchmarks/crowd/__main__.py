@@ -46,7 +46,7 @@ from benchmarks.crowd.scenes import SCENES, ramp
 from benchmarks.crowd.stage import Figures, Stage
 
 USUAL = (
-    "rest break kill hand-over cable freeze rolling cold-start --holders 5000",
+    "rest break kill hand-over cable freeze rolling restart-and-kill cold-start --holders 5000",
     "rest kill --holders 5000 --releases last",
     "cut break fleet-restart cold-start --holders 3000",
     "deaths slow-cut --holders 3000 --releases this last",
@@ -166,7 +166,7 @@ def measure(runs: list[argparse.Namespace], scratch: Path) -> int:
 def main() -> int:
     """Read the command line, and play the scenes."""
     known = SCENES | {"idle": idle}
-    scenes = [f"  {name:15}{scene.__doc__}" for name, scene in known.items()]
+    scenes = [f"  {name:18}{scene.__doc__}" for name, scene in known.items()]
     parser = argparse.ArgumentParser(
         description=__doc__,
         epilog="\n".join(["scenes:", *scenes, "\nusual runs:", *(f"  {run}" for run in USUAL)]),

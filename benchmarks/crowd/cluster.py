@@ -120,6 +120,11 @@ class Cluster:
             for status in asyncio.run(_statuses())
         )
 
+    def follows(self, voter: int) -> bool:
+        """True if the voter has heard of the leader since its last start."""
+        since_start = _log(voter).read_text().rpartition("voter.stop")[2]
+        return f'"leader": {self.leader}' in since_start
+
     def has_archives(self) -> bool:
         """True once the archive of each voter has started."""
         return all("voter.archive.ready" in _log(voter).read_text() for voter in self.hosts)

@@ -100,6 +100,18 @@ def rolling(stage: Stage) -> Iterator[None]:
     yield
 
 
+def restart_and_kill(stage: Stage) -> Iterator[None]:
+    """The follower that is next in turn restarts. As soon as it follows, the leader is killed."""
+    cluster = stage.cluster
+    leader = cluster.leader
+    follower = leader % len(cluster.hosts) + 1
+    cluster.stop(follower)
+    cluster.start(follower)
+    stage.wait("the follower follows", partial(cluster.follows, follower), pause_s=0.05)
+    stage.begin()
+    yield from kill(stage)
+
+
 def short_break(stage: Stage) -> Iterator[None]:
     """For --break-seconds, no holder reaches any voter. The leader has led for over a minute."""
     cluster = stage.cluster
@@ -241,6 +253,7 @@ SCENES: dict[str, Callable[[Stage], Iterator[None]]] = {
     "cable": cable,
     "freeze": freeze,
     "rolling": rolling,
+    "restart-and-kill": restart_and_kill,
     "break": short_break,
     "cut": cut,
     "slow-cut": slow_cut,

@@ -60,7 +60,14 @@ class AdministeredVoter(Voter):
         self._seats = AddressBook(cluster, seat, self.state.eras)
         self._stalls = StallWatch(REAL_TICK_MS, me)
         self.reconfiguration = Reconfiguration(
-            self.config, cluster, self._seats, keys.copy, self._is_up, self._refuse, self._stalls
+            self.config,
+            cluster,
+            self._seats,
+            keys.copy,
+            self._is_up,
+            self._refuse,
+            self._stalls,
+            self.successors,
         )
 
     def _is_up(self, voter: int) -> bool:

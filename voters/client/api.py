@@ -411,7 +411,7 @@ class Client(BaseClient):
     async def hand_over(self, to: int = 0, *, deadline_s: float | None = None) -> int:
         """Transfer the leadership to the voter with the id ``to``, and return the new leader's id.
 
-        With ``to=0``, the most up-to-date voter is chosen.
+        With ``to=0``, the leader chooses its successor.
 
         Raises :class:`Rejected` if the leadership does not move, and :class:`OutcomeUnknown` if it
         may still move.

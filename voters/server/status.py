@@ -64,6 +64,8 @@ WHY_CHARS_MAX: Final = 96
 """Maximum length of the reason for each role change, in ASCII characters."""
 ERROR_BYTES_MAX: Final = 112
 """Maximum length in the stream's heartbeat of the reason why a snapshot failed, in bytes."""
+RUNNING_MS: Final = 2_500
+"""A voter counts as running if it was heard from within this time. Each greets once a second."""
 LATE_LEASES_S: Final = 300.0
 """For how many seconds a status reports a late lease. The log warns at most once in that time."""
 
@@ -280,6 +282,10 @@ class StatusReporter:
         """Milliseconds since the last message from ``voter``; -1 if there was none."""
         heard_s = self.heard_s.get(voter)
         return -1 if heard_s is None else int((now_s - heard_s) * 1000)
+
+    def is_running(self, voter: int, now_s: float) -> bool:
+        """True if ``voter`` was heard from within RUNNING_MS."""
+        return 0 <= self.heard_ms(voter, now_s) <= RUNNING_MS
 
     def _quorum_age_ms(self, state: State) -> int:
         """Milliseconds since an accept quorum last answered the leader, as far as this voter

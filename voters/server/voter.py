@@ -67,6 +67,7 @@ from trex_paxos.core.paxos.state import (
     Receive,
     Record,
     Send,
+    StartHandOver,
     State,
     Tick,
     voters_now,
@@ -81,6 +82,7 @@ from trex_paxos.core.wire.messages import (
     Accept,
     Accepted,
     ChainReport,
+    HandOver,
     Heartbeat,
     HeartbeatAck,
     PeerMessage,
@@ -107,6 +109,7 @@ from trex_paxos.voters.server.accept_batching import AcceptBatcher
 from trex_paxos.voters.server.admin.administration import Administration
 from trex_paxos.voters.server.admin.replay_check import ReplayCheck
 from trex_paxos.voters.server.admin.revocations import RevocationFile
+from trex_paxos.voters.server.admin.successors import Successors
 from trex_paxos.voters.server.admission import KeyGiver, RuleCheck
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.server.callers import Caller
@@ -231,6 +234,12 @@ class Voter(OwnClients):
         self._roster = Roster()
         self._listener_pages = ListenerPages(self._roster)
         self._applied_waits = ListenerWaits(self._roster, self._turns.schedule)
+        self._successors = Successors(
+            config,
+            clients=lambda: len(self._clients.connections),
+            is_running=lambda voter: self._report.is_running(voter, self._turns.now_s),
+            is_outvoted=lambda: bool(self._applying.divergence.outvoted_by()),
+        )
         self._admin = Administration(
             cluster,
             config,
@@ -240,6 +249,7 @@ class Voter(OwnClients):
             self._roster,
             self._report,
             self._refuse,
+            self._successors,
         )
         self._waiters = TurnWaiters()
         self._tasks: list[asyncio.Task[None]] = []
@@ -663,10 +673,12 @@ class Voter(OwnClients):
             if is_full and type(event.message) is Accept:
                 self.count("accept.backlog_full")  # like a lost datagram: the leader resends
                 continue
-            # Two messages also carry news for parts outside the algorithm: how old this voter's
-            # copy is, and the hashes that show whether the voters' states differ.
+            # Some messages also carry news for parts outside the algorithm: how old this voter's
+            # copy is, who should lead, and the hashes that show whether the voters' states differ.
             if type(event.message) is Heartbeat:
                 self._report.age.hear(event.message)
+            elif type(event.message) is HeartbeatAck or type(event.message) is HandOver:
+                self._successors.hear(self.state, event.sender, event.message)
             elif type(event.message) is ChainReport:
                 self._applying.divergence.hear(self.state, event, event.message)
                 for use in event.message.certificates:
@@ -687,6 +699,10 @@ class Voter(OwnClients):
         # follower would then start an election, so the leader must give way itself.
         if resignation := self._sickness.tick(now_s):
             self._events.append(resignation)
+        elif successor := self._successors.pass_on(self.state):
+            why = f"more clients are already connected to voter {successor}"
+            log(logging.INFO, "voter.leader.resigns", voter=self._me, to=successor, why=why)
+            self._events.append(StartHandOver(successor))
         self._batcher.flush()
         self._publisher.expire(now_s)
         oldest_write, is_sending = self._gate.oldest_write, self._transport.is_sending
@@ -828,12 +844,16 @@ class Voter(OwnClients):
                 # Queued, so that steps do not nest: the rest of these effects comes first.
                 self._events.append(self._to_myself(send))
             else:
-                # The algorithm has no clock and does not see the disk. So the age of the leader's
-                # tip, and whether this voter's disk has stalled, are added here.
+                # The algorithm has no clock, and sees neither the disk nor the clients. So what the
+                # other voters need to know about these is added here.
                 if type(message) is Heartbeat:
                     message = self._report.age.stamped(message, clock_ms())
                 elif type(message) is HeartbeatAck:
-                    message = self._sickness.stamped(message)
+                    message = msgspec.structs.replace(
+                        message,
+                        is_stalled=self._sickness.is_stalled,
+                        clients=self._successors.to_report(after),
+                    )
                 self._batcher.send(send.to, message, self._turns.now_s)
         for catchup in effects.catchups:
             self._ask_catchup(catchup.voter, catchup.first)
@@ -1082,8 +1102,9 @@ class Voter(OwnClients):
         return self._clients.revoked
 
     async def hand_over(self, deadline_s: float = HAND_OVER_S) -> bool:
-        """Hand leadership to the most up to date voter. Returns True if this voter no longer leads,
-        or did not lead; False if no voter took over within ``deadline_s`` seconds."""
+        """Hand leadership to the most up to date voter or, among hundreds of clients, to the one
+        that has the most of them. Returns True if this voter no longer leads, or did not lead;
+        False if no voter took over within ``deadline_s`` seconds."""
         if not self._running or not isinstance(self.state.role, Leader):
             return True
         if len(voters_now(self.config, self.state)) == 1:
@@ -1095,7 +1116,8 @@ class Voter(OwnClients):
             if not answered.done():
                 answered.set_result(done)
 
-        self._fold_now(self._admin.handovers.start(self.state, 0, reply))
+        successor = self._successors.best(self.state)
+        self._fold_now(self._admin.handovers.start(self.state, successor, reply))
         self._turns.schedule()
         try:
             async with time_limit(deadline_s):

@@ -709,7 +709,7 @@ async def handover(
     client: Client,
     to: Annotated[
         int,
-        typer.Option("--to", envvar="TREX_TO", min=0, help="New leader (0: the most up to date)."),
+        typer.Option("--to", envvar="TREX_TO", min=0, help="New leader (0: the leader chooses)."),
     ] = 0,
 ) -> Rows:
     """Hand leadership over to another voter. No write fails."""

@@ -1,5 +1,6 @@
 """What happens to a simulated fleet, and what it may cost. Each scene names the rules it needs."""
 
+from tests.simulator.disk import FREE_BYTES_MIN
 from tests.simulator.fleets.tcp import SECOND_US
 from tests.simulator.fleets.world import (
     FEW_MACHINES,
@@ -223,7 +224,7 @@ def rolling_restart(world):
     leader = world.leader()
     for voter in sorted(world.voters.values(), key=lambda each: each is leader):
         if voter is world.leader():
-            voter.step(StartHandOver(0))
+            voter.step(StartHandOver(voter.successors.best(voter.state)))
             world.wait(0.5)
         voter.crash()
         world.wait(0.1)
@@ -235,6 +236,76 @@ def rolling_restart(world):
         world.wait(120, lambda: not any(each.is_crowded for each in world.voters.values()))
         world.expect("missing spares", HOLDERS - len(voter.connections) + len(voter.queue), 0)
     _loses_nothing(world)
+
+
+def _restart_the_next_leader(world, choose):
+    """Restart the follower that would lead next if the clients did not count. Returns it."""
+    voter = choose(_followers(world))
+    voter.crash()
+    world.wait(0.3)
+    voter.start()
+    world.wait(0.5 + 2 * world.random())
+    world.counts.clear()
+    return voter
+
+
+def _first_in_turn(world):
+    """R11: after the leader's process has ended, the voter with the next id polls first."""
+    leader = world.leader().address
+    return lambda followers: min(followers, key=lambda each: (each.address < leader, each.address))
+
+
+def _kill_noticed(world):
+    leader = world.leader()
+    leader.crash()
+    for voter in world.voters.values():
+        voter.on_ended(voter.life, leader.address)
+
+
+def stop_after_restart(world):
+    """FL10: the leader stops just after a follower has restarted."""
+    restarted = _restart_the_next_leader(world, lambda followers: followers[0])
+    leader = world.leader()
+    leader.step(StartHandOver(leader.successors.best(leader.state)))
+    world.wait(0.5)
+    leader.crash()
+    _loses_nothing(world)
+    world.expect("restarted leads", world.leader() is restarted, 0)
+    world.expect("elections", world.counts["elections"], 1)
+
+
+def kill_after_restart(world):
+    """FL11: the leader is killed just after a follower has restarted, and that follower wins."""
+    restarted = _restart_the_next_leader(world, _first_in_turn(world))
+    _kill_noticed(world)
+    _keeps_leases(world)
+    world.expect("restarted leads", world.leader() is restarted, 0)
+    world.expect("elections", world.counts["elections"], 2)
+
+
+def chosen_after_restart(world):
+    """FL11: an operator's choice stays, although it lacks the fleet. Leases may lapse."""
+    restarted = _restart_the_next_leader(world, lambda followers: followers[0])
+    world.leader().step(StartHandOver(restarted.address))
+    world.wait(30)
+    world.expect("another leads", world.leader() is not restarted, 0)
+    world.expect("elections", world.counts["elections"], 1)
+    world.expect("ended", world.counts["leases_expired"], 0)
+
+
+def only_restarted_can_lead(world):
+    """FL11: the other followers have the fleet, but their disks are full, or they reach only the
+    restarted voter. Leases may lapse, but the leader must not change again."""
+    restarted = _restart_the_next_leader(world, _first_in_turn(world))
+    others = [each for each in _followers(world) if each is not restarted]
+    if len(others) > 1:
+        _cut(world, others, others, 100)
+    else:
+        others[0].disk.free_bytes = FREE_BYTES_MIN - 1
+    _kill_noticed(world)
+    world.wait(30)
+    world.expect("another leads", world.leader() is not restarted, 0)
+    world.expect("passed on", world.counts["passed_on"], 0)
 
 
 def small_cluster(world):
@@ -280,6 +351,7 @@ SCENES = (
     rest, kill, hand_over, cable, freeze, deposed, short_break, busy, reset, proxy, flood,
     rolling_restart, small_cluster, storm, small_storm, cut, proxy_of_all, proxy_of_thousands,
     proxied_spares, forgotten_spares, firewall_restart, stragglers, dead_rack,
+    stop_after_restart, kill_after_restart, chosen_after_restart, only_restarted_can_lead,
 )  # fmt: skip
 SETTINGS = {
     small_cluster: {"fleet": 1000},

@@ -39,6 +39,7 @@ from trex_paxos.voters.driver.driver import contact_of
 from trex_paxos.voters.driver.relayed import NoRelay
 from trex_paxos.voters.net import crowds
 from trex_paxos.voters.server import leadership
+from trex_paxos.voters.server.admin import successors
 
 HOLDERS, WRITERS, FLEET = 16, 2, 4
 LATE_HOLDERS = 2
@@ -66,6 +67,9 @@ class QueueingVoter(Voter):
     def on_tick(self, life, _):
         self.crowds.note(len(self.queue) + self.strangers, self._clock_s())
         super().on_tick(life, _)
+
+    def clients(self):
+        return len(set(self.connections).difference(self.queue))
 
     @property
     def is_crowded(self):
@@ -245,6 +249,7 @@ class FleetWorld(World):
                 (fleet, "FLEET", self.fleet),
                 (fleet, "CLIENT_S", self.machines * fleet.CLIENT_S),
                 (leadership, "FLEET", self.fleet),
+                (successors, "FLEET", self.fleet),
             ):
                 stack.enter_context(patch.object(owner, name, ours))
             return super().run()

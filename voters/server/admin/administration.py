@@ -13,6 +13,7 @@ from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.admin.handover import HandOvers
 from trex_paxos.voters.server.admin.handover_requests import HandOverRequests
 from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
+from trex_paxos.voters.server.admin.successors import Successors
 from trex_paxos.voters.server.callers import Refuse
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.status import StatusReporter
@@ -33,19 +34,29 @@ class Administration:
         roster: Roster,
         report: StatusReporter,
         refuse: Refuse,
+        successors: Successors,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._report = report
         self._timeout_ms = config.election_ticks_min * cluster.timing.tick_ms
         stalls = report.stalls
         self.reconfiguration = Reconfiguration(
-            config, cluster, seats, lambda: credentials.keys.public, self.is_heard, refuse, stalls
+            config,
+            cluster,
+            seats,
+            lambda: credentials.keys.public,
+            self.is_heard,
+            refuse,
+            stalls,
+            successors,
         )
         self.levels = LevelRaiser(
             config, replica, seats, roster, self.is_heard, self._now_ms, refuse
         )
         self.handovers = HandOvers(config, cluster.timing.tick_ms, self._heard_ms, self.is_heard)
-        self.handover_requests = HandOverRequests(config, self.handovers, stalls, refuse)
+        self.handover_requests = HandOverRequests(
+            config, self.handovers, stalls, refuse, successors
+        )
 
     def go_on(self, state: State) -> Event | None:
         """The next event for the requested changes of the voters or of the leader, if any."""

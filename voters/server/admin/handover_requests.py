@@ -14,6 +14,7 @@ from trex_paxos.core.quorum import Tally
 from trex_paxos.core.wire.messages import HandOverRequest, RefusalReason
 from trex_paxos.voters.server.admin.disk_trial import DiskTrial, why_unproven
 from trex_paxos.voters.server.admin.handover import HandOvers
+from trex_paxos.voters.server.admin.successors import Successors
 from trex_paxos.voters.server.callers import Caller, Refuse
 from trex_paxos.voters.server.leadership import Reply
 from trex_paxos.voters.server.stalls import StallWatch
@@ -23,12 +24,18 @@ class HandOverRequests:
     """Passes each request on to ``handovers`` or refuses it, in the order of their arrival."""
 
     def __init__(
-        self, config: Config, handovers: HandOvers, stalls: StallWatch, refuse: Refuse
+        self,
+        config: Config,
+        handovers: HandOvers,
+        stalls: StallWatch,
+        refuse: Refuse,
+        successors: Successors,
     ) -> None:
         self._config = config
         self._handovers = handovers
         self._stalls = stalls
         self._refuse = refuse
+        self._successors = successors
         self.waiting: deque[tuple[Caller, HandOverRequest, Reply, DiskTrial]] = deque()
 
     def take(self, state: State, caller: Caller, request: HandOverRequest, reply: Reply) -> None:
@@ -60,9 +67,11 @@ class HandOverRequests:
         unproven = trial.unproven(voters)
         proven = [voter for voter in voters if voter not in unproven]
         fitting = [ack for ack in role.acks if to in (0, ack.voter)]
+        if not to and self._successors.is_worth_waiting(state, fitting, trial):
+            return 0, ""
         able = [ack for ack in fitting if ack.voter in proven]
         if able and self._config.quorums(voters).promise(proven) is Tally.WIN:
-            return max(able, key=lambda ack: (ack.last_accepted, ack.fixed)).voter, ""
+            return self._successors.choose(able), ""
         # A voter that is down or has a full disk is not worth the whole time.
         heard_tick = state.tick - self._config.election_ticks_max
         may_pass = any(ack.has_room and ack.tick > heard_tick for ack in fitting)

@@ -10,22 +10,17 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-import msgspec
-
 from trex_paxos.core.paxos.resigning import Resigning, Symptoms, has_stalled
 from trex_paxos.core.paxos.state import StartHandOver
 from trex_paxos.core.paxos.vote_gate import VoteGate
-from trex_paxos.core.wire.messages import HeartbeatAck
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.peers import Transport
 from trex_paxos.voters.server.status import StatusReporter
 from trex_paxos.voters.storage.journal import Journal
 
-HEARD_MS: Final = 2_500
-"""A voter counts as running if it was heard from within this time. Each greets once a second."""
 STILL_MS: Final = 4_000
 """A link to a running voter is reported once it has stood still for this long. That is longer than
-HEARD_MS, so the link to a voter that has ended is never reported."""
+RUNNING_MS, so the link to a voter that has ended is never reported."""
 
 
 class Sickness:
@@ -48,10 +43,10 @@ class Sickness:
         self._resigning = Resigning(gate.config)
         self._still_ms: dict[int, int] = {}
 
-    def stamped(self, ack: HeartbeatAck) -> HeartbeatAck:
-        """``ack``, which now also tells the leader whether this voter's disk has stalled."""
-        is_stalled = has_stalled(self._config, self._sync_ticks())
-        return msgspec.structs.replace(ack, is_stalled=is_stalled)
+    @property
+    def is_stalled(self) -> bool:
+        """True if this voter's disk has stalled."""
+        return has_stalled(self._config, self._sync_ticks())
 
     def tick(self, now_s: float) -> StartHandOver | None:
         """Count a tick. Returns the event that starts a hand-over, if this voter resigns now."""
@@ -78,7 +73,7 @@ class Sickness:
         self._still_ms = {
             voter: self._still_ms.get(voter, 0) + self._tick_ms
             for voter in still
-            if 0 <= self._report.heard_ms(voter, now_s) <= HEARD_MS
+            if self._report.is_running(voter, now_s)
         }
         lasting = (voter for voter, still_ms in self._still_ms.items() if still_ms >= STILL_MS)
         self._report.still_links = tuple(lasting)
