@@ -7,7 +7,13 @@ from pathlib import Path
 import pytest
 
 from tests.waiting import SOON_S
-from trex_paxos.render.commands import END_BYTES, OUTPUT_ENDS, run_command
+from trex_paxos.render.commands import (
+    CUT_OFF,
+    END_BYTES,
+    LOGGED_BYTES_MAX,
+    OUTPUT_ENDS,
+    run_command,
+)
 from trex_paxos.render.options import FileOptions, RenderError, as_keys
 
 
@@ -21,12 +27,29 @@ async def test_the_log_gets_all_output_and_the_error_its_end(capfd):
     assert capfd.readouterr().err.split()[:50000] == [str(n + 1) for n in range(50000)]
 
 
+TALKATIVE = f"head -c {3 * LOGGED_BYTES_MAX} /dev/zero"
+
+
+async def test_the_log_gets_only_the_start_of_a_long_output(capfdbinary):
+    options = FileOptions(Path("t"), Path("f"), f"{TALKATIVE}; echo bad; exit 1", TALKATIVE)
+    await run_command(options, "then", Path("f"))
+    assert capfdbinary.readouterr().err == bytes(LOGGED_BYTES_MAX) + CUT_OFF
+    with pytest.raises(RenderError, match=f"{OUTPUT_ENDS}bad$"):
+        await run_command(options, "check", Path("f"))
+
+
 RUN = """
 import anyio, pathlib, sys
 from trex_paxos.render.commands import FileOptions, run_command
 here = pathlib.Path()
 anyio.run(run_command, FileOptions(here, here, then=sys.argv[1]), "then", here)
 """
+
+
+def test_a_log_that_nobody_reads_does_not_block_a_command(tmp_path):
+    command = [sys.executable, "-c", RUN, TALKATIVE]
+    with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE) as process:
+        assert process.wait(2 * SOON_S) == 0
 
 
 def test_a_daemon_blocks_nothing_and_still_logs_after_the_process_has_ended(tmp_path):

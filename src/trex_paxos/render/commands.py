@@ -13,6 +13,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from queue import SimpleQueue
 from typing import Final, Literal
 
 import anyio
@@ -24,6 +25,11 @@ POLL_S: Final = 0.01
 LAST_CHANCE_S: Final = 0.5
 STANDARD_ERROR: Final = 2
 PIPE_BYTES_MAX: Final = 1 << 20
+LOGGED_BYTES_MAX: Final = 1 << 20
+CUT_OFF: Final = (
+    f"\ntrex: the command printed more than {LOGGED_BYTES_MAX >> 20} MiB, so the rest of its "
+    "output is not logged. To keep all of it, redirect it to a file\n"
+).encode()
 END_BYTES: Final = 500
 OUTPUT_ENDS: Final = ". The output ends with: "
 _LOGGING: Final = threading.Lock()
@@ -78,14 +84,21 @@ async def _wait_while(is_so: Callable[[], bool], seconds: float, *, shield: bool
 
 
 class _Output:
-    """Copies what is written to ``inlet`` to the log, and keeps the end of it."""
+    """Copies the start of what is written to ``inlet`` to the log, and keeps the end of it. One
+    thread reads and another logs, so that a slow log does not block the command."""
 
     def __init__(self) -> None:
         self._outlet, self.inlet = os.pipe()
         self._end = b""
         self._is_closed = False
-        self._thread = threading.Thread(target=self._copy, daemon=True)
-        self._thread.start()
+        self._room = LOGGED_BYTES_MAX
+        self._unlogged: SimpleQueue[bytes] = SimpleQueue()
+        """An empty item ends the output."""
+        self._threads = [
+            threading.Thread(target=job, daemon=True) for job in (self._copy, self._log)
+        ]
+        for thread in self._threads:
+            thread.start()
 
     def end(self) -> str:
         """The end of the output, as one line that is safe for a terminal."""
@@ -96,9 +109,28 @@ class _Output:
         """The command has ended."""
         os.close(self.inlet)
         self._is_closed = True
-        await _wait_while(self._thread.is_alive, 2, shield=True)
+        await _wait_while(lambda: any(each.is_alive() for each in self._threads), 2, shield=True)
+
+    def _keep(self, data: bytes) -> None:
+        self._end = (self._end + data)[-END_BYTES:]
+        if self._room >= 0:
+            self._unlogged.put(data if len(data) <= self._room else data[: self._room] + CUT_OFF)
+            self._room -= len(data)
+
+    def _log(self) -> None:
+        while (data := self._unlogged.get()) and _LOGGING.acquire(timeout=1):
+            with suppress(OSError):
+                while data:
+                    data = data[os.write(STANDARD_ERROR, data) :]
+            _LOGGING.release()
 
     def _copy(self) -> None:
+        try:
+            self._read()
+        finally:
+            self._unlogged.put(b"")
+
+    def _read(self) -> None:
         with suppress(OSError), os.fdopen(self._outlet, "rb", buffering=0) as pipe:
             poll = select.poll()
             poll.register(pipe, select.POLLIN)
@@ -108,8 +140,7 @@ class _Output:
                 if poll.poll(1000 * POLL_S):
                     if not (data := pipe.read(PIPE_BYTES_MAX)):
                         return
-                    self._end = (self._end + data)[-END_BYTES:]
-                    _log(data)
+                    self._keep(data)
             # A daemon of the command has the pipe, and may outlive this process. So does `cat`.
             subprocess.call(
                 ["/bin/sh", "-c", "exec 3<&0; command -p cat <&3 &"],
@@ -118,11 +149,3 @@ class _Output:
                 cwd="/",
                 start_new_session=True,
             )
-
-
-def _log(data: bytes) -> None:
-    if _LOGGING.acquire(timeout=1):
-        with suppress(OSError):
-            while data:
-                data = data[os.write(STANDARD_ERROR, data) :]
-        _LOGGING.release()
