@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Final
@@ -11,18 +11,29 @@ from jinja2 import StrictUndefined, Template, TemplateSyntaxError, Undefined, me
 from jinja2.sandbox import SandboxedEnvironment
 
 from trex_paxos.render.flags import FlagSandbox
+from trex_paxos.render.members import Roster
 from trex_paxos.render.options import RenderError
 from trex_paxos.render.origins import Absent, TracingSandbox
-from trex_paxos.render.parsing import NUMBERS, PARSERS, uses_parsers
+from trex_paxos.render.parsing import NUMBERS, PARSERS, ROSTER, uses_parsers
+from trex_paxos.render.sandbox import Sandbox
 from trex_paxos.render.words import FILTERS, UnsafeText
 from trex_paxos.runtime.files import read_file, text_of
 
 TEMPLATE_BYTES_MAX: Final = 4 << 20
 NAMES: Final = ("members", "serving", "rings", "config", "keys", "var")
 """What a template is given."""
+_LIST_CHANGES: Final = ("append", "clear", "extend", "insert", "pop", "remove", "reverse", "sort")
 
 
-class _TracingFlagSandbox(TracingSandbox, FlagSandbox):
+class _FlagSandbox(Sandbox, FlagSandbox):
+    pass
+
+
+class _TracingSandbox(Sandbox, TracingSandbox):
+    pass
+
+
+class _TracingFlagSandbox(Sandbox, TracingSandbox, FlagSandbox):
     pass
 
 
@@ -41,6 +52,7 @@ class Compiled:
             self.reads_keys: Final = any(
                 use.name in ("config", "keys") for use in tree.find_all(nodes.Name)
             )
+            self.changes_lists: Final = _changes_lists(tree)
             self._traces = uses_parsers(tree)
             self.template = self._compile()
         except TemplateSyntaxError as error:
@@ -59,13 +71,18 @@ class Compiled:
         self.watches_flags = True
         self.template = self._compile()
 
+    def run(self, roster: Roster, **names: object) -> Iterator[str]:
+        """The pieces that the template prints."""
+        self._sandbox.roster = roster
+        return self.template.generate({ROSTER: roster}, **names)
+
     def _compile(self) -> Template:
-        kind: type[SandboxedEnvironment]
+        kind: type[Sandbox]
         if self._traces:
-            kind = _TracingFlagSandbox if self.watches_flags else TracingSandbox
+            kind = _TracingFlagSandbox if self.watches_flags else _TracingSandbox
         else:
-            kind = FlagSandbox if self.watches_flags else SandboxedEnvironment
-        sandbox = kind(undefined=StrictUndefined, keep_trailing_newline=True)
+            kind = _FlagSandbox if self.watches_flags else Sandbox
+        sandbox = self._sandbox = kind(undefined=StrictUndefined, keep_trailing_newline=True)
         sandbox.policies["json.dumps_kwargs"] = {"sort_keys": True, "default": _for_json}
         sandbox.tests["none"] = lambda value: value is None or isinstance(value, Absent)
         sandbox.filters.update(FILTERS | PARSERS | NUMBERS)
@@ -74,6 +91,13 @@ class Compiled:
         if isinstance(sandbox, TracingSandbox):
             return sandbox.template_of(sandbox.parse(self._source))
         return sandbox.from_string(self._source)
+
+
+def _changes_lists(tree: nodes.Template) -> bool:
+    """True if the template names a method that changes a list, even in quotes."""
+    names = [each.attr for each in tree.find_all(nodes.Getattr)]
+    names += [each.value for each in tree.find_all(nodes.Const)]
+    return any(name in _LIST_CHANGES for name in names)
 
 
 def _for_json(value: object) -> object:

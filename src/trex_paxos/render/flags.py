@@ -5,11 +5,16 @@ then use it: ``{% if tokens %}server_tokens {{ tokens }};{% endif %}``. There, `
 true. So such text starts out as true, and the template's run is observed. Text that the run tested,
 but did not print or pass to a filter or method, is a *flag*. The template then runs again, with its
 flags counting as false.
+
+A search such as ``selectattr("attributes.primary") | first`` stops at the first true value, so each
+run would find only one more flag. After LESSONS_MAX such runs for one attribute, it counts as a
+flag for every member for which no run has used it.
 """
 
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Callable, Hashable
 from functools import wraps
 from typing import Any, Final
@@ -24,6 +29,7 @@ from trex_paxos.render.origins import Origin, Text, with_origin
 
 TRUE: Final = ("true", "yes", "on", "1")
 FALSE: Final = ("false", "no", "off", "0")
+LESSONS_MAX: Final = 8
 _NOT_USES: Final = ("bool", "default", "d")
 """The filters that leave a flag a flag. ``default`` only passes it on."""
 
@@ -35,6 +41,24 @@ class Flags:
         self.known: set[Hashable] = set()
         self.tested: set[Hashable] = set()
         self.used: set[Hashable] = set()
+        self._ever_used: set[Hashable] = set()
+        self._lessons: Counter[str] = Counter()
+        """By the name of an attribute, how many attempts have found that it is a member's flag."""
+
+    def learn(self) -> None:
+        """Count the new flags as false from now on."""
+        new = self.new
+        self.known |= new
+        self._ever_used |= self.used
+        self._lessons.update({name[1] for name in new if isinstance(name, tuple)})
+
+    def is_false(self, name: Hashable) -> bool:
+        """Note a test of the text ``name``, and return whether it counts as false."""
+        self.tested.add(name)
+        is_usual = isinstance(name, tuple) and self._lessons[name[1]] >= LESSONS_MAX
+        if is_usual and name not in self._ever_used:
+            self.known.add(name)
+        return name in self.known
 
     def begin_attempt(self) -> None:
         """Forget all but the known flags."""
@@ -53,7 +77,8 @@ class Flags:
         return with_origin(Text(text), origin)
 
     def false_text(self, text: str, origin: Origin, name: Hashable) -> str:
-        """``text``, which means false. ``name`` tells it from other values in later runs."""
+        """``text``, which means false. ``name`` tells it from other values in later runs. For a
+        member's attribute, it is the member's id and the attribute's name."""
         value = _FalseText(text)
         value._flags, value._name = self, name
         return with_origin(value, origin)
@@ -66,8 +91,7 @@ class _FalseText(Text):
     _name: Hashable = None
 
     def __bool__(self) -> bool:
-        self._flags.tested.add(self._name)
-        return self._name not in self._flags.known
+        return not self._flags.is_false(self._name)
 
     def __str__(self) -> str:
         _note_use(self)

@@ -38,6 +38,28 @@ class Roster:
         """By the name of a type, the last member's field in whose JSON that type was."""
         self._numbered: dict[int, str] = {}
 
+    def explains(self, error: Exception, known: int) -> bool:
+        """True if more than ``known`` members are left out, so that ``error`` may not recur."""
+        if len(self.left_out) == known:
+            self._blame(str(error))
+        return len(self.left_out) > known
+
+    def _blame(self, error: str) -> None:
+        """Leave a member out if ``error`` names a type that only a member's text can have."""
+        if UnsafeText.__name__ in error:
+            self.leave_out_last()  # Python has refused its text for a string
+            return
+        for kind, origin in self.last_parsed.items():
+            if kind in error:
+                origin.refuse("has JSON of a different type than the template needs")
+                return
+
+    def may_be_newest(self, value: object) -> bool:
+        """True if ``value`` is the member that was left out last, or any missing field."""
+        if isinstance(value, TemplateMember):
+            return value._member.id == next(reversed(self.left_out))  # noqa: SLF001
+        return isinstance(value, Absent)
+
     def number_of(self, member_id: str) -> int:
         """A hash of the id. If another member has that number, the next free one."""
         number = zlib.crc32(member_id.encode()) % NUMBER_MAX + 1

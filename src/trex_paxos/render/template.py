@@ -22,6 +22,7 @@ from trex_paxos.core.metadata.rings.specs import RingSpecs, no_ring, ring_name_o
 from trex_paxos.render.compiling import Compiled, read_source
 from trex_paxos.render.empty_rings import EmptyRings, Select
 from trex_paxos.render.flags import Flags
+from trex_paxos.render.listings import KeyIndex, Listing, Prefixes
 from trex_paxos.render.members import Roster, TemplateMember
 from trex_paxos.render.options import (
     RESTORED,
@@ -31,9 +32,9 @@ from trex_paxos.render.options import (
     RenderError,
 )
 from trex_paxos.render.origins import Origin
-from trex_paxos.render.parsing import ROSTER, LostOriginError
+from trex_paxos.render.output import check_size, collect
+from trex_paxos.render.parsing import LostOriginError
 from trex_paxos.render.silent_rings import SilentRings
-from trex_paxos.render.words import UnsafeText
 
 
 class Facts(NamedTuple):
@@ -62,8 +63,9 @@ class _Reads:
 
     def __init__(self) -> None:
         self.keys: set[str] = set()
-        self.key_prefixes = {SETTING_PREFIX}
-        self.prefixes: set[str] = set()
+        self.key_prefixes = Prefixes()
+        self.key_prefixes.add(SETTING_PREFIX)
+        self.prefixes = Prefixes()
         self.serving_rings: set[str] = set()
         self.rings: dict[str, Sequence[Member]] = {}
 
@@ -71,7 +73,10 @@ class _Reads:
 class _Keys(Mapping[str, object]):
     """The keys that begin with ``prefix``, by the rest of their names."""
 
-    def __init__(self, facts: Facts, reads: _Reads, flags: Flags, prefix: str) -> None:
+    def __init__(
+        self, facts: Facts, index: KeyIndex, reads: _Reads, flags: Flags, prefix: str
+    ) -> None:
+        self._index = index
         self._entries, self._grant = facts.config, facts.grant
         self._flags = flags
         self._reads = reads
@@ -101,19 +106,22 @@ class _Keys(Mapping[str, object]):
     def get(self, key: str, default: object = Undefined) -> object:
         return self[key] if key in self or default is Undefined else default
 
-    def __iter__(self) -> Iterator[str]:
+    def _list(self) -> list[str]:
         self._reads.key_prefixes.add(self._prefix)
-        keys = sorted(key for key in self._entries if key.startswith(self._prefix))
+        keys = self._index.under(self._prefix)
         if (
             not keys
             and self._grant
             and not cut(self._grant, self._prefix, prefix_end(self._prefix))
         ):
             raise RenderError(why_unreadable(self._grant, f"the prefix {self._prefix!r}"))
-        return (key.removeprefix(self._prefix) for key in keys)
+        return keys
+
+    def __iter__(self) -> Iterator[str]:
+        return (key.removeprefix(self._prefix) for key in self._list())
 
     def __len__(self) -> int:
-        return sum(1 for _ in self)
+        return len(self._list())
 
     def __repr__(self) -> str:
         return repr(dict(self))
@@ -173,6 +181,9 @@ class FileTemplate:
         """The members that were left out before their ring got its last members instead."""
         self._empty = EmptyRings()
         self._by_ring: dict[str, list[Member]] = {}
+        self._index = KeyIndex(())
+        self._listings: dict[tuple[str, str], Listing] = {}
+        """By function and ring, what the current attempt has listed."""
         self._stand_ins: dict[str, Sequence[Member]] = {}
         """The members that restored rings get in a text that is only compared."""
         self._missed: dict[str, dict[str, Member]] = {}
@@ -224,8 +235,8 @@ class FileTemplate:
         """True if ``change`` may alter the last result of :meth:`text`."""
         reads, key = self._reads, change.key
         if change.kind == "config":
-            return key in reads.keys or key.startswith(tuple(reads.key_prefixes))
-        return change.kind == "member" and key.startswith(tuple(reads.prefixes))
+            return key in reads.keys or reads.key_prefixes.match(key)
+        return change.kind == "member" and reads.prefixes.match(key)
 
     def text(self, facts: Facts, empty: EmptyRings | None = None) -> bytes:
         """The content of the file. ``empty`` supplies the last members of empty rings, and
@@ -233,6 +244,7 @@ class FileTemplate:
         self._compiled = self._newest  # another thread may call read_again meanwhile
         self._reads, self._flags, self._by_ring = _Reads(), Flags(), {}
         self._empty, self._left_out_earlier = empty or EmptyRings(), {}
+        self._index = KeyIndex(facts.config)
         while True:  # each further attempt knows of more flags or unusable rings, or traces
             try:
                 text = self._attempt(facts)
@@ -253,14 +265,14 @@ class FileTemplate:
         """True if the last attempt may have taken a flag for true, and so must be repeated."""
         new = self._flags.new
         if self._compiled.watches_flags:
-            self._flags.known |= new
+            self._flags.learn()
         elif new:
             self._compiled.watch_flags()
         return bool(new)
 
     def _attempt(self, facts: Facts) -> bytes:
         """Run the template until it leaves out no further member."""
-        self._roster = Roster(self._flags)
+        self._roster, self._listings = Roster(self._flags), {}
         self._reads.rings, self._reads.serving_rings, self._empty.rings = {}, set(), {}
         self._flags.begin_attempt()
         left_out = self._roster.left_out
@@ -271,20 +283,8 @@ class FileTemplate:
                 if len(left_out) == known:
                     return text
             except Exception as error:
-                if len(left_out) == known:
-                    self._blame_member(str(error))
-                if len(left_out) == known:
+                if not self._roster.explains(error, known):
                     raise
-
-    def _blame_member(self, error: str) -> None:
-        """Leave a member out if ``error`` names a type that only a member's text can have."""
-        if UnsafeText.__name__ in error:
-            self._roster.leave_out_last()  # Python has refused its text for a string
-            return
-        for kind, origin in self._roster.last_parsed.items():
-            if kind in error:
-                origin.refuse("has JSON of a different type than the template needs")
-                return
 
     def _refuse_filtered_out(self, facts: Facts, text: bytes) -> None:
         """A list is also empty if the template's own filter, say for a zone, leaves no member."""
@@ -312,10 +312,12 @@ class FileTemplate:
             return self._list(facts, ring, "serving", lambda each: serving_among(each).members)
 
         def keys(prefix: str) -> _Keys:
-            return _Keys(facts, self._reads, self._flags, prefix)
+            return _Keys(facts, self._index, self._reads, self._flags, prefix)
 
-        text = self._compiled.template.render(
-            {ROSTER: self._roster},
+        for listing in self._listings.values():
+            listing.begin_run()
+        pieces = self._compiled.run(
+            self._roster,
             members=members,
             serving=serving,
             rings=lambda: list(facts.rings),
@@ -323,9 +325,12 @@ class FileTemplate:
             keys=keys,
             var=_Variables(self._var, self._flags, self._spell("--var")),
         )
+        text = collect(pieces)
         if not text.strip() and not self._allow_empty and not self._empty.without_members:
             raise RenderError(self._why_empty("the text") + self._spell(WRITE_ANYWAY))
-        return text.encode()
+        data = text.encode()
+        check_size(len(data))
+        return data
 
     def _ring(self, facts: Facts, ring: str) -> Sequence[Member]:
         name, rings = "" if ring == "default" else ring, facts.rings
@@ -349,21 +354,27 @@ class FileTemplate:
 
     def _list(self, facts: Facts, ring: str, function: str, select: Select) -> list[TemplateMember]:
         """The result of the template's call of ``function``, which lists what ``select`` picks."""
+        if (function, ring) not in self._listings:
+            self._listings[function, ring] = self._listing(facts, ring, function, select)
+        listing = self._listings[function, ring]
+        if listing.empty:
+            self._empty.rings[ring] = listing.empty
+        listed = listing.listed()
+        if listing.has_members and not listed and not self._allow_empty:
+            why = self._why_empty(f"{function}({ring!r})")
+            raise _UnusableRingsError({ring: why}, self._spell(WRITE_ANYWAY))
+        return list(listed) if self._compiled.changes_lists else listed
+
+    def _listing(self, facts: Facts, ring: str, function: str, select: Select) -> Listing:
         everybody, call = self._ring(facts, ring), f"{function}({ring!r})"
         members = select(everybody)
-        if not self._allow_empty and (not members or ring in self._empty.unusable):
-            problem = self._problem_of(ring, call, everybody)
-            members = self._empty.stand_in(
-                ring, everybody, select, problem, is_restored=bool(self._missed[ring])
-            )
-        listed = [
-            TemplateMember(member, self._roster)
-            for member in sorted(members, key=lambda member: member.id)
-            if member.id not in self._roster.left_out
-        ]
-        if members and not listed and not self._allow_empty:
-            raise _UnusableRingsError({ring: self._why_empty(call)}, self._spell(WRITE_ANYWAY))
-        return listed
+        if self._allow_empty or (members and ring not in self._empty.unusable):
+            return Listing(members, self._roster, None)
+        problem = self._problem_of(ring, call, everybody)
+        members = self._empty.stand_in(
+            ring, everybody, select, problem, is_restored=bool(self._missed[ring])
+        )
+        return Listing(members, self._roster, self._empty.rings[ring])
 
     def _problem_of(self, ring: str, call: str, everybody: Sequence[Member]) -> RenderError:
         advice = self._spell(WRITE_ANYWAY)

@@ -51,9 +51,9 @@ MUTANTS = (
     one(
         "render-no-sandbox",
         TEXT,
-        "src/trex_paxos/render/compiling.py",
-        "jinja2.sandbox import ",
-        "jinja2 import Environment as ",
+        "src/trex_paxos/render/sandbox.py",
+        "    captured = Captured\n",
+        "    captured = Captured\n    is_safe_attribute = lambda *_: True\n",
         OF_TEMPLATE + "the_sandbox_hides_the_row",
     ),
     one(
@@ -68,9 +68,17 @@ MUTANTS = (
         "render-empty-list",
         "an empty list replaces no file",
         TEMPLATE,
-        "if members and not listed and",
+        "if listing.has_members and not listed and",
         "if False and",
         OF_TEMPLATE + "an_empty_list_must_be_allowed",
+    ),
+    one(
+        "render-runs-on-after-skipping",
+        "one bad member does not take others out of the file",
+        "src/trex_paxos/render/skipping.py",
+        "if self._has_skipped:",
+        "if False:",
+        "render/test_cost.py::test_a_member_is_judged_in_the_place_that_it_finally_gets",
     ),
     one(
         "render-keeps-standby",

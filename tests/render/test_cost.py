@@ -1,0 +1,143 @@
+"""A template's cost grows linearly with the members and keys, and its output has a limit."""
+
+import pytest
+
+from tests.render.test_template import facts, for_each, member
+from tests.work import Work
+from trex_paxos.core.metadata.commands import Change
+from trex_paxos.render import output
+from trex_paxos.render.options import RenderError
+from trex_paxos.render.template import FileTemplate
+
+LOOP = "{% for m in serving('web') %}LINE\n{% endfor %}"
+
+
+def fleet(size):
+    """Only the second half has a ``share`` and usable ``tags``. The last member is the primary."""
+    members = []
+    for at in range(size):
+        attributes = {"share": "3", "tags": "1"} if at >= size // 2 else {"tags": '"a b"'}
+        attributes["primary"] = "true" if at == size - 1 else "false"
+        members.append(member(f"web/{at:04}", attributes=attributes, zone="ab"[at % 2]))
+    return facts(*members, **{f"{each.id}/limit": "1" for each in members})
+
+
+def cost(source, state):
+    template = FileTemplate(source, "t")
+    template.text(state)  # this may compile it again
+    with Work() as work:
+        template.text(state)
+    return work.lines
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        *(
+            LOOP.replace("LINE", line)
+            for line in (
+                "{{ 9 // m.attributes.share | int }}",
+                "{{ m.attributes.tags.upper() }}",
+                "{{ '-'.join([m.attributes.tags]) }}",
+                "{{ (m.attributes.tags | from_json) + 1 }}",
+                "{% for _ in [1] %}.{% endfor %}{{ m.attributes.share | int }}",
+                "{% for _ in [1] %}{{ m.attributes.share | int }}{% endfor %}",
+                ".{% if loop.first %}{{ m.attributes.share | int }}{% endif %}",
+                "{{ keys(m.id ~ '/').items() | list }} {{ config | length }}",
+                "{{ m.attributes.share }} {{ serving('web') | length }} {{ members('web')[0].id }}",
+            )
+        ),
+        "{% for m in serving('web') if m.attributes.share | int > 1 %}{{ m.id }}{% endfor %}",
+        "{{ serving('web') | map(attribute='attributes.share') | map('int') | sum }}",
+        "{{ serving('web') | map(attribute='attributes.share') | sort }}",
+        "{{ serving('web') | selectattr('attributes.share', 'gt', '1') | list | length }}",
+        "{{ serving('web') | sort(attribute='attributes.share') | length }}",
+        "{{ serving('web') | sort(attribute='zone,attributes.share') | length }}",
+        "{{ serving('web') | groupby('attributes.share') | length }}",
+        "{{ (serving('web') | max(attribute='attributes.share')).id }}",
+        "{{ (serving('web') | selectattr('attributes.primary') | first).id }}",
+    ],
+)
+def test_the_cost_is_linear(source):
+    assert cost(source, fleet(160)) < 5 * cost(source, fleet(40))
+
+
+def test_judging_a_change_does_not_visit_each_prefix():
+    template, size = for_each("{{ keys(m.id ~ '/') | list }}"), 20
+    assert template.text(fleet(size)) == b"['limit']\n" * size
+    compared = []
+
+    class Key(str):  # noqa: SLOT000
+        def startswith(self, prefixes):
+            compared.extend(prefixes)
+            return super().startswith(prefixes)
+
+    assert template.depends_on(Change("config", Key("web/0019/new"), None, None))
+    assert not template.depends_on(Change("config", Key("web/0020/new"), None, None))
+    assert len(compared) < size
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        LOOP.replace("LINE", "{{ (m.attributes.a if loop.first else m.attributes.b) | int }}"),
+        (
+            "{% set all = serving('web') %}"
+            "{% for m in all[:1] %}{{ m.attributes.a | int }}\n{% endfor %}"
+            "{% for m in all[1:] %}{{ m.attributes.b | int }}\n{% endfor %}"
+        ),
+    ],
+)
+def test_a_member_is_judged_in_the_place_that_it_finally_gets(source):
+    template, attributes = FileTemplate(source, "t"), [{}, {"a": "1"}, {"b": "2"}]
+    members = [member(f"web/{at}", attributes=each) for at, each in enumerate(attributes)]
+    assert template.text(facts(*members)) == b"1\n2\n"
+    assert template.left_out == {"web/0": "it has no attribute 'a'"}
+
+
+def test_a_mistake_in_a_loop_fails_the_file_although_members_are_skipped():
+    with pytest.raises(RenderError, match="t, line 2: there is no key 'gone'"):
+        for_each("{{ m.attributes.share | int }}\n{{ config.gone }}").text(fleet(4))
+
+
+def test_changing_a_list_does_not_change_the_next_one():
+    line = "{% set peers = serving('web') %}{% set _ = peers.remove(m) %}{{ peers | length }}"
+    assert for_each(line).text(fleet(3)) == b"2\n2\n2\n"
+
+
+def test_a_long_search_for_a_flag_leaves_printed_text_true():
+    source = (
+        "{% set x = serving('web')[-2].attributes.primary %}{% if x %}{{ x }} {% endif %}"
+        "{{ (serving('web')[:-2] + serving('web')[-1:]) | selectattr('attributes.primary')"
+        " | map(attribute='id') | first }}"
+    )
+    assert FileTemplate(source, "t").text(fleet(20)) == b"false web/0019"
+
+
+ENDLESS = (
+    "{% for a in range(99999) %}{% for b in range(99999) %}{{ config.a }}{% endfor %}{% endfor %}"
+)
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        ENDLESS,
+        f"{{% macro all() %}}{ENDLESS}{{% endmacro %}}{{{{ all() }}}}",
+        f"{{% set all %}}{ENDLESS}{{% endset %}}{{{{ all }}}}",
+        f"{{% filter upper %}}{ENDLESS}{{% endfilter %}}",
+        "{{ 'x' * 10**15 }}",
+        "{{ 10**15 * config.a }}{{ 1 | bool }}",
+    ],
+)
+def test_too_much_output_fails_before_it_is_complete(source):
+    with pytest.raises(RenderError, match="the output exceeds the limit of 64 MiB"):
+        FileTemplate(source, "t").text(facts(a="x" * (1 << 20)))
+
+
+def test_the_limit_counts_bytes(monkeypatch):
+    monkeypatch.setattr(output, "OUTPUT_BYTES_MAX", 4)
+    template = FileTemplate("{{ config.a }}", "t")
+    assert template.text(facts(a="éé")) == "éé".encode()
+    with pytest.raises(RenderError, match="exceeds the limit"):
+        template.text(facts(a="éé."))
