@@ -362,6 +362,35 @@ def test_what_a_class_s_own_snapshot_loses_fails_each_snapshot_unless_it_is_not_
     assert live.snapshot() and not live.machine.notices.texts
 
 
+def test_an_own_snapshot_may_omit_the_cache_of_an_inner_object_that_is_not_state():
+    class Order:
+        def __init__(self, amount):
+            self.amount, self.cache = amount, None
+
+    class Shop:
+        def __init__(self):
+            self.orders = []
+
+        @command
+        def add(self, amount: int) -> None:
+            self.orders.append(Order(amount))
+            self.orders[-1].cache = 2 * amount
+
+        def snapshot(self):
+            return bytes(order.amount for order in self.orders)
+
+        def restore(self, data):
+            self.orders = list(map(Order, data))
+
+    live = Local(type("Own", (Shop,), {"not_state": ("Order.cache",)}), level=7)
+    live("add", 1)
+    assert live.snapshot()
+    live("add", 2)
+    live.machine.instance.orders[1].discount = 1
+    with pytest.raises(StateUnwritable, match=r"Own\.orders\[1\]\.discount is 1, but missing"):
+        live.snapshot()
+
+
 @pytest.mark.parametrize("kind", [dict, OrderedDict])
 def test_an_own_snapshot_may_sort_its_keys_unless_their_order_is_state(kind):
     class Sorting:

@@ -50,7 +50,8 @@ _MISSING: Final = _Missing()
 
 
 def not_state_of(machine: object) -> list[str]:
-    """The attributes that ``machine`` has declared not to be state."""
+    """The attributes that ``machine`` has declared not to be state. Those of other objects are
+    written as "Class.attribute"."""
     names = getattr(machine, "not_state", ())
     return [names] if isinstance(names, str) else list(names)
 
@@ -58,11 +59,19 @@ def not_state_of(machine: object) -> list[str]:
 def differing_attributes(one: object, other: object) -> dict[str, str]:
     """By attribute of the machine ``one``: where it first differs in ``other``, and how."""
     found, exempt = {}, not_state_of(one)
-    for name, value in _attributes(one).items():
+    for name, value in _state_of(one, exempt).items():
         pair = name, value, getattr(other, name, _MISSING)
-        if name not in exempt and (text := _first_difference(pair, one)):
+        if name not in exempt and (text := _first_difference(pair, one, exempt)):
             found[name] = text
     return found
+
+
+def _state_of(value: object, exempt: list[str]) -> dict[str, Any]:
+    """The attributes of ``value``, except those that ``exempt`` lists for its class or a base."""
+    classes = {cls.__name__ for cls in type(value).__mro__}
+    titles = (title.rpartition(".") for title in exempt)
+    skipped = {name for owner, _, name in titles if owner in classes}
+    return {name: each for name, each in _attributes(value).items() if name not in skipped}
 
 
 def _attributes(value: object) -> dict[str, Any]:
@@ -79,7 +88,7 @@ def _attributes(value: object) -> dict[str, Any]:
     }
 
 
-def _first_difference(first: _Pair, machine: object) -> str:
+def _first_difference(first: _Pair, machine: object, exempt: list[str]) -> str:
     pairs, seen = deque([first]), dict[tuple[int, int], object]()
     while pairs:  # not recursive, since a state may hold a long linked list
         path, one, other = pairs.popleft()
@@ -89,7 +98,7 @@ def _first_difference(first: _Pair, machine: object) -> str:
             return f"{path} is {reprlib.repr(one)}, but {reprlib.repr(other)}"
         if not isinstance(one, _VALUES):
             seen[id(one), id(other)] = one, other  # this keeps the ids in use
-            pairs.extend(_parts(path, one, other))
+            pairs.extend(_parts(path, one, other, exempt))
     return ""
 
 
@@ -121,7 +130,7 @@ def _position(source: count[Any] | Random) -> object:
     return None if isinstance(source, SystemRandom) else source.getstate()
 
 
-def _parts(path: str, one: Any, other: Any) -> Iterator[_Pair]:  # noqa: ANN401
+def _parts(path: str, one: Any, other: Any, exempt: list[str]) -> Iterator[_Pair]:  # noqa: ANN401
     if isinstance(one, _SEQUENCES):
         for index, pair in enumerate(zip(one, other, strict=True)):
             yield f"{path}[{index}]", *pair
@@ -132,7 +141,7 @@ def _parts(path: str, one: Any, other: Any) -> Iterator[_Pair]:  # noqa: ANN401
     elif isinstance(one, Queue):
         yield f"{path}.queue", list(one.queue), list(getattr(other, "queue", ()))
     elif _is_data_object(one):
-        for name, value in _attributes(one).items():
+        for name, value in _state_of(one, exempt).items():
             yield f"{path}.{name}", value, getattr(other, name, _MISSING)
 
 

@@ -23,7 +23,8 @@ class StateLossError(StateUnwritable):
 def loss_error(fault: str, cure: str, titles: Collection[str] = ()) -> StateLossError:
     """The error for a snapshot with ``fault``. ``titles`` are the names for ``not_state``."""
     names = ", ".join(f'"{title}"' for title in sorted(titles)[:_NAMED_MAX])
-    exempt = f"write `not_state = ({names},)`" if names else "list its attribute in `not_state`"
+    any_name = 'list it as "attribute" or "Class.attribute" in `not_state`'
+    exempt = f"write `not_state = ({names},)`" if names else any_name
     return StateLossError(
         f"{fault}. {cure}. If it is not state, as with a cache, {exempt} in the service's class. "
         "If you edit a command for this, keep what it does, and start each voter once with "
