@@ -27,6 +27,9 @@ export function isTemporary({ status, body }) {
   return status >= 500 || status === 408 || status === 429;
 }
 
+/** True unless `age` shows that a listener is in touch with the voters. */
+export const isCutOff = (age) => !(Number(age) <= AGE_S_MAX);
+
 export class Transport {
   #listeners;
   #credentials;

@@ -7,7 +7,7 @@ import { isDeepStrictEqual } from "node:util";
 import { hold } from "./lock.mjs";
 import { register } from "./register.mjs";
 import { Ring } from "./ring.mjs";
-import { Transport, bodyOf, failure, isTemporary } from "./transport.mjs";
+import { Transport, bodyOf, failure, isCutOff, isTemporary } from "./transport.mjs";
 
 // A listener that is silent for this long counts as failed.
 const ASK_MS = 60_000; // a request waits for 30 s by default
@@ -96,6 +96,9 @@ export class Listener {
         for await (const block of blocks(response)) {
           if (block.data) yield { name: block.event, ...JSON.parse(block.data) };
           last = block.id ?? last;
+          // A cut-off listener keeps sending comments, whose field name is empty. Moving on is safe
+          // in any outage, because a listener that is behind `last` waits for the voters.
+          if ("" in block && isCutOff(block.age) && transport.hasOthers) break;
         }
       } catch (error) {
         if (signal?.aborted) return;

@@ -6,7 +6,7 @@ import shutil
 import socket
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -160,3 +160,23 @@ def test_a_write_is_not_repeated_at_another_listener(tmp_path):
                 assert node.communicate(timeout=SOON_S)[0] == b"outcome_unknown\n"
             finally:
                 node.kill()
+
+
+@pytest.mark.parametrize(
+    "comment",
+    [b": heartbeat\nid: 7\nage: 20.000", b": the voters have not confirmed this slot yet"],
+    ids=["old", "behind"],
+)
+def test_a_watch_leaves_a_listener_that_is_cut_off(comment):
+    program = 'for await (const { slot } of trex.watch("")) console.log(slot);'
+    head = b"HTTP/1.1 200 OK\r\n\r\n: heartbeat\nid: 6\nage: 0.100\n\n"
+    change = b'event: change\nid: 7\ndata: {"slot":7,"changes":[]}\n\n'
+    with ExitStack() as stack:
+        servers = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2)]
+        addresses = [f"http://127.0.0.1:{server.getsockname()[1]}" for server in servers]
+        node = stack.enter_context(subprocess.Popen([*javascript(program), *addresses]))
+        stack.callback(node.kill)
+        servers[0].settimeout(SOON_S)
+        servers[1].settimeout(15)  # after 20 s of silence, the watch would leave anyway
+        stack.enter_context(servers[0].accept()[0]).sendall(head + change + comment + b"\n\n")
+        assert b"last-event-id: 7\r\n" in stack.enter_context(servers[1].accept()[0]).recv(4096)
