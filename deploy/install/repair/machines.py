@@ -38,7 +38,8 @@ def _line(delivery: Delivery) -> str:
 
 
 def _create() -> None:
-    """Start the list. Versions up to 0.12.0 kept none, so assume what docs/install.md has sent."""
+    """Start the list with what docs/install.md sends. The operator may have lost the list, or have
+    installed before there was one, and a recovery ignores the backups of an unlisted machine."""
     app = os.environ.get("APP")
     usual = (
         [Delivery(app, "trex", "listener"), Delivery(app, "trex-backup", "backup")] if app else []
