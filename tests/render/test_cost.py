@@ -48,7 +48,15 @@ def cost(source, state):
             )
         ),
         "{% for m in serving('web') if m.attributes.share | int > 1 %}{{ m.id }}{% endfor %}",
+        "{% for (m,) in serving('web') | batch(1) if m.attributes.share | int %}.{% endfor %}",
+        (
+            "{% macro each() %}{% for m in serving('web') if kwargs %}{{ caller(m, varargs[0]) }}"
+            "{% endfor %}{% endmacro %}"
+            "{% call(m, n) each(2, a=1) %}{{ n * m.attributes.share | int }}{% endcall %}"
+        ),
         "{{ serving('web') | map(attribute='attributes.share') | map('int') | sum }}",
+        "{% set ns = namespace(sum=0) %}"
+        + LOOP.replace("LINE", "{% set ns.sum = ns.sum + m.attributes.share | int %}{{ ns.sum }}"),
         "{{ serving('web') | map(attribute='attributes.share') | sort }}",
         "{{ serving('web') | selectattr('attributes.share', 'gt', '1') | list | length }}",
         "{{ serving('web') | sort(attribute='attributes.share') | length }}",
@@ -81,6 +89,11 @@ def test_judging_a_change_does_not_visit_each_prefix():
     "source",
     [
         LOOP.replace("LINE", "{{ (m.attributes.a if loop.first else m.attributes.b) | int }}"),
+        LOOP.replace("LINE", "{{ m.attributes['a' if loop.changed(1) else 'b'] | int }}"),
+        "{% set ns = namespace(at=0) %}"
+        + LOOP.replace(
+            "LINE", "{% set ns.at = ns.at + 1 %}{{ m.attributes['b' if ns.at > 1 else 'a'] | int }}"
+        ),
         (
             "{% set all = serving('web') %}"
             "{% for m in all[:1] %}{{ m.attributes.a | int }}\n{% endfor %}"
@@ -89,10 +102,23 @@ def test_judging_a_change_does_not_visit_each_prefix():
     ],
 )
 def test_a_member_is_judged_in_the_place_that_it_finally_gets(source):
-    template, attributes = FileTemplate(source, "t"), [{}, {"a": "1"}, {"b": "2"}]
+    template, attributes = FileTemplate(source, "t"), [{}, {}, {"a": "1"}, {"b": "2"}]
     members = [member(f"web/{at}", attributes=each) for at, each in enumerate(attributes)]
     assert template.text(facts(*members)) == b"1\n2\n"
-    assert template.left_out == {"web/0": "it has no attribute 'a'"}
+    assert template.left_out == dict.fromkeys(("web/0", "web/1"), "it has no attribute 'a'")
+
+
+def test_loops_may_be_nested_as_deeply_as_python_allows():
+    depth = 17
+    line = "{% for _ in [1] %}" * depth + "{{ m.attributes.share | int }}" + "{% endfor %}" * depth
+    assert for_each(line).text(fleet(4)) == b"3\n3\n"
+
+
+def test_text_that_macros_pass_on_counts_once(monkeypatch):
+    monkeypatch.setattr(output, "OUTPUT_BYTES_MAX", 4)
+    source = "{% macro a() %}1234{% endmacro %}{% macro b() %}{{ a() }}{% endmacro %}{{ b() }}"
+    template = FileTemplate(source, "t")
+    assert template.text(facts()) == template.text(facts()) == b"1234"
 
 
 def test_a_mistake_in_a_loop_fails_the_file_although_members_are_skipped():
@@ -126,9 +152,11 @@ ENDLESS = (
         f"{{% macro all() %}}{ENDLESS}{{% endmacro %}}{{{{ all() }}}}",
         f"{{% set all %}}{ENDLESS}{{% endset %}}{{{{ all }}}}",
         f"{{% filter upper %}}{ENDLESS}{{% endfilter %}}",
+        f"{{% set all %}}{ENDLESS.replace('{{ config.a }}', 'x' * 9999)}{{% endset %}}",
         "{{ 'x' * 10**15 }}",
         "{{ 10**15 * config.a }}{{ 1 | bool }}",
     ],
+    ids=lambda source: source[:16],
 )
 def test_too_much_output_fails_before_it_is_complete(source):
     with pytest.raises(RenderError, match="the output exceeds the limit of 64 MiB"):

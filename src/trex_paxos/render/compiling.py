@@ -14,15 +14,16 @@ from trex_paxos.render.flags import FlagSandbox
 from trex_paxos.render.members import Roster
 from trex_paxos.render.options import RenderError
 from trex_paxos.render.origins import Absent, TracingSandbox
-from trex_paxos.render.parsing import NUMBERS, PARSERS, ROSTER, uses_parsers
+from trex_paxos.render.output import count_captured
+from trex_paxos.render.parsing import NUMBERS, PARSERS, uses_parsers
 from trex_paxos.render.sandbox import Sandbox
+from trex_paxos.render.skipping import LIST_CHANGES, skip_in_loops, skipping_filters
 from trex_paxos.render.words import FILTERS, UnsafeText
 from trex_paxos.runtime.files import read_file, text_of
 
 TEMPLATE_BYTES_MAX: Final = 4 << 20
 NAMES: Final = ("members", "serving", "rings", "config", "keys", "var")
 """What a template is given."""
-_LIST_CHANGES: Final = ("append", "clear", "extend", "insert", "pop", "remove", "reverse", "sort")
 
 
 class _FlagSandbox(Sandbox, FlagSandbox):
@@ -54,7 +55,7 @@ class Compiled:
             )
             self.changes_lists: Final = _changes_lists(tree)
             self._traces = uses_parsers(tree)
-            self.template = self._compile()
+            self._compile()
         except TemplateSyntaxError as error:
             why = f"{name}, line {error.lineno}: {error.message}".removesuffix(".")
             raise RenderError(f"{why}. Templates use Jinja2 syntax") from error
@@ -64,40 +65,52 @@ class Compiled:
     def trace(self) -> None:
         """From now on, pass the origins of values on through filters, methods and operators."""
         self._traces = True
-        self.template = self._compile()
+        self._compile()
 
     def watch_flags(self) -> None:
         """From now on, also notice when text that means false is passed to a filter or method."""
         self.watches_flags = True
-        self.template = self._compile()
+        self._compile()
 
-    def run(self, roster: Roster, **names: object) -> Iterator[str]:
-        """The pieces that the template prints."""
-        self._sandbox.roster = roster
-        return self.template.generate({ROSTER: roster}, **names)
+    def run(self, roster: Roster, *, skips: bool, **names: object) -> Iterator[str]:
+        """The pieces that the template prints. With ``skips``, run the copy that finds all the
+        members that make it fail."""
+        if not skips:
+            return self._sandbox.run(self.template, roster, names)
+        sandbox, template = self._skipping = self._skipping or self._variant(skips=True)
+        return sandbox.run(template, roster, names)
 
-    def _compile(self) -> Template:
+    def _compile(self) -> None:
+        self._sandbox, self.template = self._variant(skips=False)
+        self._skipping: tuple[Sandbox, Template] | None = None
+
+    def _variant(self, *, skips: bool) -> tuple[Sandbox, Template]:
         kind: type[Sandbox]
         if self._traces:
             kind = _TracingFlagSandbox if self.watches_flags else _TracingSandbox
         else:
             kind = _FlagSandbox if self.watches_flags else Sandbox
-        sandbox = self._sandbox = kind(undefined=StrictUndefined, keep_trailing_newline=True)
+        sandbox = kind(undefined=StrictUndefined, keep_trailing_newline=True)
         sandbox.policies["json.dumps_kwargs"] = {"sort_keys": True, "default": _for_json}
         sandbox.tests["none"] = lambda value: value is None or isinstance(value, Absent)
         sandbox.filters.update(FILTERS | PARSERS | NUMBERS)
+        tree = sandbox.parse(self._source)
+        if skips:
+            sandbox.filters.update(skipping_filters(sandbox.filters, lambda: sandbox.roster))
+            skip_in_loops(tree)
+        count_captured(tree)
         if isinstance(sandbox, FlagSandbox):
             sandbox.watch_filters()
         if isinstance(sandbox, TracingSandbox):
-            return sandbox.template_of(sandbox.parse(self._source))
-        return sandbox.from_string(self._source)
+            return sandbox, sandbox.template_of(tree)
+        return sandbox, sandbox.from_string(tree.set_environment(sandbox))
 
 
 def _changes_lists(tree: nodes.Template) -> bool:
     """True if the template names a method that changes a list, even in quotes."""
     names = [each.attr for each in tree.find_all(nodes.Getattr)]
     names += [each.value for each in tree.find_all(nodes.Const)]
-    return any(name in _LIST_CHANGES for name in names)
+    return any(name in LIST_CHANGES for name in names)
 
 
 def _for_json(value: object) -> object:

@@ -7,10 +7,15 @@ import io
 from collections.abc import Iterable
 from typing import Final
 
+from jinja2 import nodes
+
 from trex_paxos.render.options import RenderError
 
 OUTPUT_BYTES_MAX: Final = 64 << 20
 """This allows over 600 bytes for each member of the largest possible cluster."""
+COUNTED: Final = "the counted text"
+"""The name of the filter that applies the limit inside macros and blocks."""
+_CAPTURES: Final = (nodes.Macro, nodes.CallBlock, nodes.AssignBlock, nodes.FilterBlock, nodes.Block)
 
 
 def check_size(size: int) -> None:
@@ -33,21 +38,18 @@ def collect(pieces: Iterable[str]) -> str:
     return text.getvalue()
 
 
-class Captured(list[str]):
-    """The pieces that a macro, or a block such as ``{% set %}``, has printed."""
-
-    _size = 0
-
-    def append(self, piece: str) -> None:
-        """As for a list, up to the limit."""
-        self.extend((piece,))
-
-    def extend(self, pieces: Iterable[str]) -> None:
-        """As for a list, up to the limit."""
-        start = len(self)
-        self += pieces
-        self._size += sum(map(len, self[start:]))
-        check_size(self._size)
+def count_captured(tree: nodes.Template) -> None:
+    """Pass what macros and blocks such as ``{% set %}`` print through the filter COUNTED, because
+    :func:`collect` sees their text only once it is complete. Each place in the template is counted
+    separately, so that text does not count again for each macro that passes it on."""
+    captures: list[nodes.Node] = [*tree.find_all(_CAPTURES)]
+    captures += [loop for loop in tree.find_all(nodes.For) if loop.recursive]
+    outputs = {id(each): each for capture in captures for each in capture.find_all(nodes.Output)}
+    for place, output in enumerate(outputs.values()):
+        output.nodes = [
+            nodes.Filter(each, COUNTED, [nodes.Const(place)], [], None, None, lineno=each.lineno)
+            for each in output.nodes
+        ]
 
 
 def check_product(left: object, right: object) -> None:

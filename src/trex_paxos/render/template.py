@@ -285,6 +285,8 @@ class FileTemplate:
             except Exception as error:
                 if not self._roster.explains(error, known):
                     raise
+                with suppress(Exception):  # the next run meets any error that remains
+                    self._run(facts, skips=True)
 
     def _refuse_filtered_out(self, facts: Facts, text: bytes) -> None:
         """A list is also empty if the template's own filter, say for a zone, leaves no member."""
@@ -301,7 +303,7 @@ class FileTemplate:
         if whys:
             raise _UnusableRingsError(whys, self._spell(WRITE_ANYWAY))
 
-    def _run(self, facts: Facts, emptied_ring: str | None = None) -> bytes:
+    def _run(self, facts: Facts, emptied_ring: str | None = None, *, skips: bool = False) -> bytes:
         def members(ring: str = "") -> list[TemplateMember]:
             return self._list(facts, ring, "members", lambda everybody: everybody)
 
@@ -318,6 +320,7 @@ class FileTemplate:
             listing.begin_run()
         pieces = self._compiled.run(
             self._roster,
+            skips=skips,
             members=members,
             serving=serving,
             rings=lambda: list(facts.rings),

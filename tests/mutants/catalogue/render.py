@@ -52,8 +52,8 @@ MUTANTS = (
         "render-no-sandbox",
         TEXT,
         "src/trex_paxos/render/sandbox.py",
-        "    captured = Captured\n",
-        "    captured = Captured\n    is_safe_attribute = lambda *_: True\n",
+        "    def skips(self)",
+        "    is_safe_attribute = lambda *_: True\n\n    def skips(self)",
         OF_TEMPLATE + "the_sandbox_hides_the_row",
     ),
     one(
