@@ -40,7 +40,9 @@ def ambiguous_zone(tree: object, values: Mapping[str, object]) -> str | None:
     that it casts to TIMESTAMPTZ, or after AT TIME ZONE. ``values`` are the parameters by name."""
     times = map(_ZONED.fullmatch, zoned_texts(cast_to_zoned(tree), values))
     calls = (node for node in nodes_of(tree) if node.get("function_name") == "timezone")
-    arguments = (_value_of(node, values) for node in nodes_of([*calls]))
+    # The zone is the first of two arguments, which DuckDB 2 keeps in another field.
+    named = [(call.get("children") or call.get("arguments", []))[:-1] for call in calls]
+    arguments = (_value_of(node, values) for node in nodes_of(named))
     zones = (str(each).upper() for each in (*(time[1] for time in times if time), *arguments))
     return next((zone for zone in zones if zone in AMBIGUOUS_ZONES), None)
 

@@ -333,6 +333,11 @@ def test_an_ambiguous_abbreviation_is_rejected_wherever_it_is_a_zone(hourly, sql
     assert run(hourly, "SELECT count(*) FROM config WHERE value = 'CST'").rows == ((0,),)
 
 
+def test_the_time_that_is_converted_may_mention_an_abbreviation(hourly):
+    time = "(SELECT max(time) FROM commits WHERE key = 'art')"
+    assert run(hourly, f"SELECT {time} AT TIME ZONE 'UTC' IS NULL").rows == ((True,),)
+
+
 def test_slot_at_refuses_a_time_after_the_last_that_is_known(hourly):
     ((slot, newest),) = run(hourly, "SELECT max(slot), max(time) FROM commits").rows
     later = newest + timedelta(hours=1)
