@@ -137,9 +137,8 @@ class FileTrial:
         except OSError as error:
             return RenderError(why_unwritten(options.to, error))
         if empty.holds_file(has_check=bool(options.check)):
-            return empty.refusal(
-                None, ()
-            )  # only a warning, since the servers may be about to start
+            # Only a warning, since the servers may be about to start.
+            return empty.refusal(None, ())
         return empty.problem()
 
 

@@ -46,6 +46,7 @@ class Compiled:
 
     def __init__(self, source: str, name: str) -> None:
         self._source = source
+        self._skipping: tuple[Sandbox, Template] | None = None
         self.watches_flags = False
         try:
             tree = SandboxedEnvironment().parse(source)
@@ -82,7 +83,7 @@ class Compiled:
 
     def _compile(self) -> None:
         self._sandbox, self.template = self._variant(skips=False)
-        self._skipping: tuple[Sandbox, Template] | None = None
+        self._skipping = None
 
     def _variant(self, *, skips: bool) -> tuple[Sandbox, Template]:
         kind: type[Sandbox]
@@ -103,7 +104,8 @@ class Compiled:
             sandbox.watch_filters()
         if isinstance(sandbox, TracingSandbox):
             return sandbox, sandbox.template_of(tree)
-        return sandbox, sandbox.from_string(tree.set_environment(sandbox))
+        tree.set_environment(sandbox)
+        return sandbox, sandbox.from_string(tree)
 
 
 def _changes_lists(tree: nodes.Template) -> bool:

@@ -20,7 +20,6 @@ from typing import Any, Final
 
 import msgspec
 from jinja2 import Environment, Undefined, nodes, pass_context, pass_environment
-from jinja2.filters import FILTERS
 from jinja2.runtime import Context
 
 from trex_paxos.render.flags import FALSE, TRUE
@@ -63,7 +62,7 @@ def _to_bool(value: object) -> bool:
 
 
 def _number_filter(name: str) -> Callable[..., object]:
-    convert: Callable[..., object] = FILTERS[name]
+    convert: Callable[..., object] = Environment().filters[name]  # noqa: S701 - it renders nothing
     zero = convert(0)
 
     @pass_environment
