@@ -176,6 +176,8 @@ class StatusReporter:
         self.differing_listeners: tuple[tuple[str, int], ...] = ()
         self.listener_faults: tuple[FaultyListeners, ...] = ()
         self.down_ports: tuple[tuple[str, str], ...] = ()
+        self.is_unreachable = False
+        """True if a certificate or the clock keeps new clients from connecting."""
         self.is_archive_down = False
         self.overflow = Overflow()
         self.certificates: Final = CertificateWatch()

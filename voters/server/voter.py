@@ -238,7 +238,9 @@ class Voter(OwnClients):
             config,
             clients=lambda: len(self._clients.connections),
             is_running=lambda voter: self._report.is_running(voter, self._turns.now_s),
-            is_outvoted=lambda: bool(self._applying.divergence.outvoted_by()),
+            would_resign=lambda: (
+                self._report.is_unreachable or bool(self._applying.divergence.outvoted_by())
+            ),
         )
         self._admin = Administration(
             cluster,

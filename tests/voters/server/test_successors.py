@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from tests.credentials import folder
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
-from trex_paxos.core.paxos.state import Ack, Config, Follower, Leader, first_state
+from trex_paxos.core.paxos.state import Ack, CatchupState, Config, Follower, Leader, first_state
 from trex_paxos.core.wire.messages import FLEET, Ballot, HandOver, HeartbeatAck
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.server import voter as server
@@ -36,8 +36,8 @@ def leading(*acks, won=WON, led=0, **changes):
 FOLLOWING = replace(leading(), role=Follower())
 
 
-def knowing(reported, own=0, running=(2, 3, 4, 5), is_outvoted=False):
-    successors = Successors(CONFIG, lambda: own, running.__contains__, lambda: is_outvoted)
+def knowing(reported, own=0, running=(2, 3, 4, 5), would_resign=False):
+    successors = Successors(CONFIG, lambda: own, running.__contains__, lambda: would_resign)
     for voter, clients in reported.items():
         answer = HeartbeatAck(BALLOT, 1, SLOT, SLOT, clients=clients)
         successors.hear(FOLLOWING, voter, answer)
@@ -51,8 +51,15 @@ def test_a_follower_reports_only_a_fleet():
 def test_a_follower_that_could_not_lead_reports_no_clients():
     assert knowing({}, 5000, running=(2, 3)).to_report(FOLLOWING) == 5000
     assert knowing({}, 5000, running=(2,)).to_report(FOLLOWING) == 0
-    assert knowing({}, 5000, is_outvoted=True).to_report(FOLLOWING) == 0
+    assert knowing({}, 5000, would_resign=True).to_report(FOLLOWING) == 0
     assert knowing({}, 5000).to_report(replace(FOLLOWING, resigned_until=WON + 1)) == 0
+
+
+@pytest.mark.parametrize(("lacks", "told"), [(BEHIND_SLOTS_MAX, 5000), (BEHIND_SLOTS_MAX + 1, 0)])
+def test_a_follower_that_is_far_behind_reports_no_clients(lacks, told):
+    """It accepts new values while it catches up, so its last accepted slot hides the gap."""
+    state = replace(FOLLOWING, chase=CatchupState(2, 2, SLOT + lacks, 1, WON))
+    assert knowing({}, 5000).to_report(state) == told
 
 
 def test_without_a_fleet_the_most_up_to_date_follower_is_chosen_and_then_the_lowest_id():
@@ -65,7 +72,6 @@ def test_without_a_fleet_the_most_up_to_date_follower_is_chosen_and_then_the_low
     [
         ({}, 4),
         ({"last_accepted": SLOT - BEHIND_SLOTS_MAX}, 4),
-        ({"last_accepted": SLOT - BEHIND_SLOTS_MAX - 1}, 3),
         ({"has_room": False}, 3),
         ({"is_stalled": True}, 3),
         ({"tick": WON - 2 * CONFIG.heartbeat_ticks - 1}, 3),
@@ -162,6 +168,13 @@ async def test_a_stopping_leader_hands_over_to_the_voter_with_the_clients(tmp_pa
     async with fleet_at_one_follower(tmp_path, monkeypatch, highest) as (_, leader, _, popular):
         assert await leader.hand_over(SOON_S)
         assert leader.state.leader.voter == popular.config.voter
+
+
+async def test_a_voter_that_admits_no_new_clients_is_not_preferred(tmp_path, monkeypatch):
+    """It would keep leading if it has already resigned within the hour."""
+    async with fleet_at_one_follower(tmp_path, monkeypatch, highest) as (here, leader, _, popular):
+        monkeypatch.setattr(popular._credentials, "why_invalid", lambda: "it has expired")
+        await here.until(lambda: not leader._successors._fleet_of(popular.config.voter))
 
 
 async def test_an_operator_may_leave_the_choice_open_or_choose_a_voter_without_clients(

@@ -25,8 +25,8 @@ from trex_paxos.voters.server.admin.disk_trial import DiskTrial
 ENOUGH: Final = 0.9
 """The winner of an election stays if it has this share of the best follower's clients."""
 BEHIND_SLOTS_MAX: Final = 4 * WINDOW_SLOTS_MAX
-"""A follower that is further behind the others is not chosen, whatever its clients. A hand-over
-pauses proposals until the successor has caught up."""
+"""A follower that lacks more committed slots reports no clients. A hand-over pauses proposals until
+the successor has caught up."""
 STAY_TIMEOUTS: Final = 60
 """After offering or being offered leadership, a voter does not pass it on for this many maximum
 election timeouts. Otherwise, a follower that cannot win would cause one election after another."""
@@ -36,8 +36,8 @@ class Successors:
     """One voter's view of where the clients are.
 
     ``clients()`` is the number of clients that have finished their handshake with this voter.
-    ``is_running(voter)`` is true if that other voter was heard from lately. ``is_outvoted()`` is
-    true if this voter's state differs from the majority's.
+    ``is_running(voter)`` is true if that other voter was heard from lately. ``would_resign()``
+    is true if this voter's state differs from the majority's, or new clients cannot connect to it.
     """
 
     def __init__(
@@ -45,12 +45,12 @@ class Successors:
         config: Config,
         clients: Callable[[], int],
         is_running: Callable[[int], bool],
-        is_outvoted: Callable[[], bool],
+        would_resign: Callable[[], bool],
     ) -> None:
         self._config = config
         self._clients = clients
         self._is_running = is_running
-        self._is_outvoted = is_outvoted
+        self._would_resign = would_resign
         self._reported: dict[int, int] = {}
         self._stays_until_tick = 0
 
@@ -58,7 +58,10 @@ class Successors:
         """The number of clients for this follower's answer to a heartbeat. It is 0 unless they are
         a fleet, and this voter could win an election and keep leading."""
         clients = self._clients()
-        if clients < FLEET or state.tick < state.resigned_until or self._is_outvoted():
+        if clients < FLEET or state.tick < state.resigned_until or self._would_resign():
+            return 0
+        # A follower accepts new values while it catches up, so `last_accepted` does not show this.
+        if state.chase is not None and state.chase.goal - state.fixed > BEHIND_SLOTS_MAX:
             return 0
         me, voters = self._config.voter, voters_now(self._config, state)
         running = [voter for voter in voters if voter == me or self._is_running(voter)]
@@ -74,10 +77,10 @@ class Successors:
     def choose(self, able: Sequence[Ack]) -> int:
         """The best successor among the senders of ``able``; 0 if there is none. Without a fleet,
         that is the most up to date one."""
-        newest = max((ack.last_accepted for ack in able), default=0)
-        near = [ack for ack in able if newest - ack.last_accepted <= BEHIND_SLOTS_MAX]
-        near.sort(key=lambda ack: (-self._fleet_of(ack.voter), -ack.last_accepted, -ack.fixed))
-        return near[0].voter if near else 0
+        ranked = sorted(
+            able, key=lambda ack: (-self._fleet_of(ack.voter), -ack.last_accepted, -ack.fixed)
+        )
+        return ranked[0].voter if ranked else 0
 
     def is_worth_waiting(self, state: State, acks: Sequence[Ack], trial: DiskTrial) -> bool:
         """True if the best of ``acks`` has a fleet, and may yet pass the ``trial`` of its disk. Its

@@ -93,6 +93,7 @@ class PeriodicWork:
         """
         self.credential_check.reload()
         why = self.credential_check.why_unreachable()
+        self.report.is_unreachable = bool(why)
         if why and (resignation := self.admin.handovers.resign(state, now_s, why)):
             state = self.fold_now(resignation)
         self.transport.use(self.credentials.keys)
