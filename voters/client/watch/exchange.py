@@ -87,6 +87,10 @@ class PortExchange:
         """Close the connection at once."""
         self._writer.transport.abort()
 
+    def interrupt(self, error: Exception) -> None:
+        """Make the current or next read raise ``error``."""
+        self._reader.set_exception(error)
+
     async def ask(self, path: str, body: object = None) -> int:
         """GET ``path``, or POST ``body`` as JSON. Returns the HTTP status, and leaves the answer's
         body unread. Raises ``TimeoutError`` if no status comes within ``silence_s``."""

@@ -172,6 +172,7 @@ class PortFollower:
         self._check_reach(address)
         async with time_limit(answer_s):
             port = PortExchange(address, await self._dialer.connect(address), answer_s)
+        comparison: asyncio.Task[None] | None = None
         try:
             is_etcd = await _is_etcd(port)
             async with aclosing(self._news(port, is_etcd, first_slot)) as all_news:
@@ -183,7 +184,9 @@ class PortFollower:
                     elif isinstance(news, int):
                         first_slot = news
                     elif isinstance(news, Freshness):
-                        await self._leave_for_newer(address, news)
+                        # In a task, or an address that does not respond would hold up changes.
+                        if comparison is None or comparison.done():
+                            comparison = asyncio.create_task(self._leave_for_newer(port, news))
                     else:
                         if isinstance(news, WholeState):
                             self._settle(address, is_etcd)
@@ -207,16 +210,18 @@ class PortFollower:
             raise ConfigError(f"{NO_LISTENER}, or upgrade TRex here ({error})") from error
         finally:
             port.close()
+            if comparison is not None and comparison.cancel():
+                await asyncio.wait([comparison])
         return first_slot
 
-    async def _leave_for_newer(self, address: PortAddress, own: Freshness) -> None:
-        """Raise :class:`_NewerElsewhereError` if another port has newer data than the one at
-        ``address``, whose freshness is ``own``. Otherwise the watch stays, so that it keeps its
-        connection while the voters are down."""
-        others = [each for each in self._question.addresses if each != address]
+    async def _leave_for_newer(self, port: PortExchange, own: Freshness) -> None:
+        """Interrupt ``port``, whose freshness is ``own``, with :class:`_NewerElsewhereError` if
+        another port has newer data. Otherwise the watch stays, so that it keeps its connection
+        while the voters are down. It also stays if ``port`` has sent a new slot meanwhile."""
+        others = [each for each in self._question.addresses if each != port.address]
         found = await asyncio.gather(*map(self._freshness_at, others))
-        if (newest := max(found, default=own)) > own:
-            raise _NewerElsewhereError(others[found.index(newest)])
+        if self.position.slot == own.slot and (newest := max(found, default=own)) > own:
+            port.interrupt(_NewerElsewhereError(others[found.index(newest)]))
 
     async def _freshness_at(self, address: PortAddress) -> Freshness:
         """How new the data at ``address`` is; the lowest value if it cannot serve the watch."""

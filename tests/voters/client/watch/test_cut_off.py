@@ -11,8 +11,7 @@ from tests.voters.client.watch.ports import KINDS, following
 from trex_paxos.etcd.watch import streams
 from trex_paxos.listeners.http import events
 from trex_paxos.listeners.listener import replica_of
-from trex_paxos.voters.client.watch import etcd_port
-from trex_paxos.voters.client.watch.exchange import NotNowError
+from trex_paxos.voters.client.watch import etcd_port, follower
 from trex_paxos.voters.client.watch.follower import PortFollower
 
 
@@ -24,13 +23,9 @@ def comparisons(monkeypatch):
     monkeypatch.setattr(etcd_port, "QUIET_S", 0.05)
     compare, done = PortFollower._leave_for_newer, asyncio.Queue()
 
-    async def counted(*arguments):
-        try:
-            await compare(*arguments)
-        except NotNowError:
-            done.put_nowait(False)
-            raise
-        done.put_nowait(True)
+    async def counted(self, port, own):
+        await compare(self, port, own)
+        done.put_nowait(port._reader.exception() is None)
 
     monkeypatch.setattr(PortFollower, "_leave_for_newer", counted)
     return done
@@ -74,3 +69,23 @@ async def test_it_stays_while_no_address_has_newer_data(ports, kind, comparisons
         for _ in range(3):
             assert await comparisons.get()
         assert watch.via == addresses[0]
+
+
+@pytest.mark.usefixtures("comparisons")
+async def test_changes_arrive_while_another_address_does_not_answer(ports, monkeypatch):
+    """On an etcd port, an idle cluster is enough to start a comparison."""
+    monkeypatch.setattr(follower, "COMPARE_S", 10 * PATIENT_S)
+    is_silent, is_asked = asyncio.Event(), asyncio.Event()
+
+    async def fall_silent(reader, _writer):
+        if is_silent.is_set():
+            is_asked.set()
+            await reader.read()
+
+    via = [await ports.serve("etcd"), f"https://127.0.0.1:{await ports.server(fall_silent)}"]
+    client = await ports.client()
+    async with client.watch(ports.prefix, via=via) as watch, asyncio.timeout(PATIENT_S):
+        is_silent.set()
+        await is_asked.wait()
+        slot = (await ports.admin.put(ports.prefix + "a", "1")).slot
+        assert (await following(watch)).slot == slot
