@@ -8,6 +8,7 @@ from typing import Any
 
 from trex_paxos.core.metadata.commands import Done
 from trex_paxos.core.metadata.members.marks import own_attributes
+from trex_paxos.core.request_errors import Rejected
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import Client
 from trex_paxos.voters.client.marked import keeping_marks
@@ -29,10 +30,13 @@ async def update_merging(
         found = await client.member(member)
         merged = {**(found.attributes if found else {}), **attributes}
         update = do.update(member, attributes=merged, **fields)
-        done = await client.txn(
-            compare=[when.member(member, slot=found.updated_slot if found else 0)],
-            then=[(keeping_marks(found, update) if found else None) or update],
-            deadline_s=ends_s - time.monotonic(),
-        )
+        try:
+            done = await client.txn(
+                compare=[when.member(member, slot=found.updated_slot if found else 0)],
+                then=[(keeping_marks(found, update) if found else None) or update],
+                deadline_s=ends_s - time.monotonic(),
+            )
+        except Rejected as error:  # the user has asked for no transaction
+            raise Rejected(error.reason, error.detail.removeprefix("then[0]: ")) from None
         if done.held:
             return done

@@ -33,7 +33,7 @@ def test_dropping_an_attribute_needs_replace(client):
     assert ran.code == 1 and "b has attributes that --attribute does not name: tags." in ran.err
     assert (attributes(client, "a"), attributes(client, "b")) == ({"rack": "1"}, BEFORE)
     assert update("b", "--merge", "--replace").code == 2
-    assert "not_found" in update("typo").err
+    assert "not_found: no such member" in update("typo").err
     assert update("a").code == update("b", "--replace").code == 0
     assert attributes(client, "a") == attributes(client, "b") == {"rack": "2"}
 
