@@ -111,6 +111,7 @@ def test_equal_states_have_equal_bytes_whichever_version_a_replica_began_with():
 def group_of(annotation, level):
     class Shop:
         held: annotation | None = None
+        not_state = ("tests.service.test_faithful.HOOKS",)
 
         @command(key="name")
         def put(self, name: str, value: annotation) -> None:  # noqa: ARG002
