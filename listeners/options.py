@@ -22,6 +22,7 @@ HISTORY_BYTES_MIN: Final = 1 << 20
 MEMORY_BYTES_MIN: Final = 64 << 20
 """The smallest sizes that ``history`` and ``memory`` accept, in bytes."""
 _SIZE_BYTES_MAX: Final = 1 << 50
+_SLOTS_DIGITS_MAX: Final = 20
 _UNITS: Final = {
     **{f"{prefix}b": 1000**power for power, prefix in enumerate("kmgt", 1)},
     **{f"{prefix}ib": 1024**power for power, prefix in enumerate("kmgt", 1)},
@@ -117,6 +118,11 @@ def store_limits(options: ListenerOptions) -> StoreLimits:
     if history == "none":
         slots = 0
     elif history.isdecimal():
+        if len(history) > _SLOTS_DIGITS_MAX:
+            raise ConfigError(
+                f"history has {len(history)} digits, and the limit is {_SLOTS_DIGITS_MAX}. "
+                'To keep every slot, use "all"'
+            )
         slots = int(history)
     elif history not in ("all", "auto"):
         history_bytes = _size_bytes(history)

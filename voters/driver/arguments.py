@@ -31,9 +31,12 @@ def as_sent(value: object, kind: Any = Any) -> Any:  # noqa: ANN401 - a value of
 
 
 def check_argument(name: str, value: object, kind: object) -> None:
-    """Raise ``TypeError`` unless a voter can decode ``value`` as ``kind``."""
+    """Raise ``TypeError`` unless a voter can decode ``value`` as ``kind``, or ``OverflowError``
+    if it has a number that is too large."""
     try:
         as_sent(value, kind)
+    except OverflowError:
+        raise OverflowError(f"{name} is out of range: a number must fit in 64 bits") from None
     except (TypeError, msgspec.ValidationError):
         wanted = kind.__name__ if isinstance(kind, type) else kind
         advice = ". Pass the lease's id, such as held.id or lock.lease" if name == "lease" else ""
@@ -44,7 +47,7 @@ def check_argument(name: str, value: object, kind: object) -> None:
 
 
 def check_fields(message: object) -> None:
-    """Raise ``TypeError`` for the first field of ``message`` that a voter cannot decode."""
+    """Call :func:`check_argument` for each field of ``message``."""
     for name, kind in get_type_hints(type(message)).items():
         check_argument(_ARGUMENTS.get(name, name), getattr(message, name), kind)
 

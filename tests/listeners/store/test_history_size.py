@@ -113,6 +113,12 @@ def test_what_is_no_size_is_refused(option, text):
         store_limits(ListenerOptions(**{option: text}))
 
 
+def test_a_number_of_slots_that_is_too_long_is_rejected():
+    assert store_limits(ListenerOptions(history=2**64)).history_slots == 2**64
+    with pytest.raises(ConfigError, match="history has 5000 digits, and the limit is 20"):
+        store_limits(ListenerOptions(history="9" * 5000))
+
+
 def test_long_values_are_packed_by_zstandard_and_none_by_the_slow_fsst(tmp_path):
     feed, store = Feed(), open_store(tmp_path / "store.duckdb")
     store.write(feed.batch(feed.start()))

@@ -84,6 +84,15 @@ async def test_an_answer_that_is_not_http_stays_out_of_the_error(line):
     assert "cret" not in result.error and result.output and result.output in line
 
 
+@pytest.mark.parametrize(
+    ("lines", "error"), [(4, ""), (5, "the answer has over 256 KiB of headers")]
+)
+async def test_the_headers_of_an_answer_are_limited(lines, error):
+    headers = b"A: %s\r\n" % (b"a" * 60_000) * lines
+    with serving(sending(b"HTTP/1.1 200 x\r\n%s\r\n%s" % (headers, bytes(100_000)))) as place:
+        assert (await result_of(f"http://{place}/")).error == error
+
+
 async def test_a_server_that_closes_without_an_answer_is_named_so():
     with serving(lambda link: link.recv(4096)) as place:
         assert "closed connection without" in (await result_of(f"http://{place}/")).error

@@ -30,6 +30,7 @@ from trex_paxos.core.wire.messages import (
     SessionQuery,
     StatusRequest,
 )
+from trex_paxos.voters import do
 from trex_paxos.voters.client import (
     Compacted,
     Failed,
@@ -472,6 +473,9 @@ NAN = float("nan")
         (lambda c: c.join(7), TypeError, "member must be str, not 7"),
         (lambda c: c.join("a", tokens=["b"]), TypeError, r"tokens must be tuple\[int, ...\]"),
         (lambda c: c.renew(("2",)), TypeError, "lease must be a whole number, not '2'"),
+        (lambda c: c.grant(10**30), OverflowError, "ttl_ms is out of range"),
+        (lambda c: c.txn(then=[do.revoke(-(10**5000))]), OverflowError, "lease is out of range"),
+        (lambda c: c.lease_info(10**30), OverflowError, "lease is out of range"),
         (lambda c: c.renew((1 << 70,)), OverflowError, "more than 63 bits"),
         (lambda c: c.put("a", "b", deadline_s=NAN), ValueError, "deadline_s is not a number"),
         (lambda c: c.get("a", deadline_s="5"), TypeError, "deadline_s must be a number"),

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 POLL_S: Final = 0.01
 OUTPUT_BYTES_MAX: Final = 1000
 READ_BYTES_MAX: Final = 64 << 10
+HEADER_BYTES_MAX: Final = 256 << 10
 EXPLANATION_S: Final = 0.1
 """For how long a check waits for the body of an answer that has failed by its status."""
 INTERIM_ANSWERS_MAX: Final = 16
@@ -116,7 +117,9 @@ class _Reader(io.RawIOBase):
 
     def __init__(self, link: socket.socket, end_s: float) -> None:
         self.end_s = end_s
+        self.is_in_headers = True
         self._link = link
+        self._read_bytes = 0
 
     def readable(self) -> bool:
         return True
@@ -124,8 +127,12 @@ class _Reader(io.RawIOBase):
     def readinto(self, buffer: WriteableBuffer) -> int:
         if (left_s := self.end_s - time.monotonic()) <= 0:
             raise TimeoutError("timed out")
+        if self.is_in_headers and self._read_bytes >= HEADER_BYTES_MAX:
+            raise CheckFailedError(f"the answer has over {HEADER_BYTES_MAX >> 10} KiB of headers")
         self._link.settimeout(left_s)
-        return self._link.recv_into(buffer)
+        count = self._link.recv_into(buffer)
+        self._read_bytes += count
+        return count
 
     def makefile(self, _mode: str) -> io.BufferedReader:
         """This is all that a response needs of a socket."""
@@ -202,6 +209,7 @@ class Url:
                 # All readers of the ring see the error, so the server's text is only the output.
                 self.output = str(error).encode("latin-1")[:OUTPUT_BYTES_MAX]
                 raise CheckFailedError(NOT_HTTP) from None
+            reader.is_in_headers = False
             if not http.client.OK <= response.status < http.client.MULTIPLE_CHOICES:
                 with suppress(OSError, http.client.HTTPException):
                     reader.end_s = time.monotonic() + EXPLANATION_S
