@@ -18,7 +18,7 @@ from starlette.convertors import Convertor, register_url_convertor
 from starlette.exceptions import HTTPException
 from starlette.middleware import Middleware
 from starlette.requests import Request
-from starlette.responses import Response, StreamingResponse
+from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
@@ -41,6 +41,7 @@ from trex_paxos.listeners.http.parameters import (
 from trex_paxos.listeners.http.queries import SqlSocketClient
 from trex_paxos.listeners.http.resources import RESOURCES, in_turn, read
 from trex_paxos.listeners.http.shutdown import ending_with_server
+from trex_paxos.listeners.http.streaming import StreamedResponse
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import SOCKET_FILE, Listener, ListenerStoppedError
 from trex_paxos.listeners.reads import NotReadyError
@@ -109,7 +110,7 @@ async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Res
             since = watch.listener.applied if await watch.is_ready() else 0
         stream = events(watch, stored, since, about, access)
     headers = {**PLAIN, **_UNBUFFERED, **slot_headers(watch.listener.applied)}
-    return StreamingResponse(stream, 200, headers, EVENTS)
+    return StreamedResponse(stream, 200, headers, EVENTS)
 
 
 _OF_STORES: Final = WORK_PATH, BEGIN_PATH, END_PATH, STEP_PATH

@@ -15,7 +15,7 @@ import anyio
 import anyio.lowlevel
 import msgspec
 from starlette.requests import Request
-from starlette.responses import Response, StreamingResponse
+from starlette.responses import Response
 
 from trex_paxos.add_ons import AddOnModule
 from trex_paxos.core.metadata.commands import CLAIM_KINDS, Change, Claim, ConfigEntry, Member, Row
@@ -45,6 +45,7 @@ from trex_paxos.listeners.http.parameters import (
     ReadParameters,
     asked,
 )
+from trex_paxos.listeners.http.streaming import StreamedResponse
 from trex_paxos.listeners.http.watch import Touches, Watch
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.view import StepsLeft, build_in_turns, ring_steps, routing_steps
@@ -518,7 +519,7 @@ def answer(request: Request, slot: int, content: Content) -> Response:
     if isinstance(content, msgspec.Struct):
         return Response(responses.encode(content), 200, headers, JSON)
     parts = () if request.method == "HEAD" else content
-    return StreamingResponse(in_turn(parts), 200, headers, JSON)
+    return StreamedResponse(in_turn(parts), 200, headers, JSON)
 
 
 async def in_turn(parts: Iterable[bytes]) -> AsyncIterator[bytes]:

@@ -429,18 +429,16 @@ class CatchupClient(CatchupConnection):
         if held is None or held.offer.slot != offer.slot or held.offer.digest != offer.digest:
             self._drop_download()
             held = self._download = _Download(offer, self._directory)
-        failed: CatchupError | None = None
         turn = failures = 0
         while held.offset < offer.size_bytes:
             voter = voters[turn % len(voters)]
             try:
                 data = await self._chunk(voter, offer, held.offset)
             except CatchupError as error:
-                failed = error
                 failures += 1
                 turn += 1
                 if failures == len(voters):
-                    raise CatchupError(voter, f"snapshot {offer.slot}: {failed.reason}") from failed
+                    raise CatchupError(voter, f"snapshot {offer.slot}: {error.reason}") from error
                 self._counters["snapshot_resumed"] += 1
                 continue
             failures = 0

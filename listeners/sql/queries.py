@@ -55,6 +55,7 @@ import msgspec
 
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.runtime.aio.thread_pool import Workers, tell
+from trex_paxos.runtime.failures import drop_frames
 from trex_paxos.runtime.logs import flush_log, log_event
 from trex_paxos.runtime.portable import IS_LINUX
 
@@ -580,7 +581,10 @@ class Queries:
                     await running.done.wait()
             raise
         if running.error is not None:
-            raise running.error
+            try:
+                raise running.error
+            finally:
+                running.error = None  # see runtime/failures.py
         result = running.result
         if result is None:  # there was not even memory for the error
             raise SqlMemoryError(_TAKEN)
@@ -732,6 +736,7 @@ class _Running:
                 finally:
                     self._finished.set()
         except (SqlError, MemoryError) as error:
+            drop_frames(error)  # they hold the rows that were fetched
             self.error = error if isinstance(error, SqlError) else SqlMemoryError(str(error))
             if self._for_the_store:
                 self.error = SqlMemoryError(

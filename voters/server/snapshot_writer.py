@@ -289,15 +289,15 @@ class SnapshotWriter:
                 started_s, self._may_pause = time.monotonic(), not waiting
                 hashed = StateHash(capture.sessions, capture.machine)
                 capture = replace(capture, machine=hashed.chunks())
-                oldest, error = await call_in_pool(self._save, capture)
-                if isinstance(error, CaptureAgain) and self._replica and not self._is_late:
+                oldest, why, wants_capture = await call_in_pool(self._save, capture)
+                if wants_capture and self._replica and not self._is_late:
                     self.add_now(self._replica, waiting)
                     continue
                 if hashed.others_s > SMALL_TRIAL_S:
                     rest_s = REST_RATIO * (hashed.others_s - SMALL_TRIAL_S)
                     self._rest_until_s = max(self._rest_until_s, time.monotonic() + rest_s)
-                if error is not None:
-                    self._failed(capture.slot, why_unwritable(error), waiting)
+                if why is not None:
+                    self._failed(capture.slot, why, waiting)
                     self._on_done()
                     continue
                 self._report.snapshot_ended("")
@@ -319,9 +319,10 @@ class SnapshotWriter:
         finally:
             self._task, self._may_pause = None, False  # a voter that stops waits for the thread
 
-    def _save(self, capture: Capture) -> tuple[int, BaseException | None]:
-        """Write and sync a snapshot, in a thread. Returns the slot of the oldest snapshot kept, and
-        None; or 0 and the exception if the write failed.
+    def _save(self, capture: Capture) -> tuple[int, str | None, bool]:
+        """Write and sync a snapshot, in a thread. Returns the slot of the oldest snapshot kept, why
+        the write failed (None on success), and whether it needs a new capture. Returning the
+        exception itself would keep the snapshot's pieces in a reference cycle.
         """
         try:
             with self.reader:
@@ -329,9 +330,9 @@ class SnapshotWriter:
                 # A service's verification takes long. A voter that is killed meanwhile leaves no
                 # draft.
                 self._snapshots.save(capture.slot, list(pieces) if self._is_service else pieces)
-            return self._snapshots.keep(self._kept), None
+            return self._snapshots.keep(self._kept), None, False
         except BaseException as error:  # noqa: BLE001 - the disk, or whatever a user's code raises
-            return 0, error
+            return 0, why_unwritable(error), isinstance(error, CaptureAgain)
 
     def _paced(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
         """Yield ``pieces``, with pauses that leave the GIL to the voter's loop. Raises

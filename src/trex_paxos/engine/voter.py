@@ -162,6 +162,8 @@ class _Runner:
         except asyncio.CancelledError:
             self._input(self._engine.give_up, request)
             raise
+        finally:
+            del answer  # see runtime/failures.py
         return result
 
     def receive(self, data: bytes) -> None:

@@ -29,13 +29,15 @@ def check_size(size: int) -> None:
 
 def collect(pieces: Iterable[str]) -> str:
     """Join the ``pieces`` that a template prints, and stop as soon as they exceed the limit."""
-    text, size = io.StringIO(), 0
-    for piece in pieces:
-        size += text.write(piece)
-        if size > OUTPUT_BYTES_MAX:
-            break
-    check_size(size)
-    return text.getvalue()
+    size = 0
+    # Closing frees the buffer. Jinja2 leaves a template's error in a cycle, with this frame.
+    with io.StringIO() as text:
+        for piece in pieces:
+            size += text.write(piece)
+            if size > OUTPUT_BYTES_MAX:
+                break
+        check_size(size)
+        return text.getvalue()
 
 
 def count_captured(tree: nodes.Template) -> None:

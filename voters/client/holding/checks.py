@@ -83,6 +83,8 @@ class Checker:
                 result = await asyncio.shield(outcome)
                 if inspect.isawaitable(result):
                     result = await result
+            if isinstance(result, Result):
+                return result
             if isinstance(result, BaseException):
                 return _failure(result)
             if not isinstance(result, bool | None):
@@ -94,8 +96,9 @@ class Checker:
             return _failure(error)
 
     def _call_in_thread(self) -> asyncio.Future[object]:
-        """What the function returns or raises. The thread is not shared: a hung check must neither
-        take a thread that the client needs, nor keep the program from ending."""
+        """What the function returns, or the result for what it raises. The thread is not shared: a
+        hung check must neither take a thread that the client needs, nor delay the program's exit.
+        """
         loop = asyncio.get_running_loop()
         outcome: asyncio.Future[object] = loop.create_future()
 
@@ -103,7 +106,7 @@ class Checker:
             try:
                 result = self._function()
             except BaseException as error:  # noqa: BLE001 - whatever the program raises
-                result = error
+                result = _failure(error)  # the error itself would hold the answer in a cycle
             tell(loop, partial(outcome.set_result, result))
 
         # Starting a thread is expensive. But a program's function gets a new one each time,

@@ -8,14 +8,13 @@ the standard library refuse all work, although an embedded voter still runs.
 from __future__ import annotations
 
 import _thread
-import asyncio
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
 from typing import ParamSpec, TypeVar
 
 from trex_paxos.runtime.aio.stop_iteration import call_for_future
+from trex_paxos.runtime.aio.thread_pool import Job
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -27,40 +26,21 @@ async def call_in_thread(call: Callable[[], T], *, awaits_start: bool = True) ->
 
     ``Thread.start`` blocks the event loop until the new thread runs, which takes long while many
     threads are busy. Without ``awaits_start``, a short-lived second thread does that waiting."""
-    loop = asyncio.get_running_loop()
-    answered: asyncio.Future[T] = loop.create_future()
-
-    def settle(result: T | None, error: BaseException | None) -> None:
-        # The caller was cancelled, and a cancelled future refuses a result.
-        if answered.done():
-            return
-        if error is not None:
-            answered.set_exception(error)
-        else:
-            answered.set_result(result)  # type: ignore[arg-type]  # there was no error
-
-    def work() -> None:
-        result, failure = None, None
-        try:
-            result = call_for_future(call)
-        except BaseException as error:  # noqa: BLE001 - raised by the task that waits
-            failure = error
-        with suppress(RuntimeError):  # the loop has ended
-            loop.call_soon_threadsafe(settle, result, failure)
+    job = Job(lambda: call_for_future(call), ())
 
     def start() -> None:
         try:
             thread.start()
         except RuntimeError as error:  # the system allows no further thread
-            with suppress(RuntimeError):
-                loop.call_soon_threadsafe(settle, None, error)
+            job.end(error)
 
-    thread = threading.Thread(target=work, name="trex-aside", daemon=True)
+    thread = threading.Thread(target=job, name="trex-aside", daemon=True)
     if awaits_start:
         thread.start()
     else:
         _thread.start_new_thread(start, ())
-    return await answered
+    await job.done.wait()
+    return job.take()
 
 
 class DaemonExecutor(ThreadPoolExecutor):
@@ -79,13 +59,14 @@ class DaemonExecutor(ThreadPoolExecutor):
         # From now on the future cannot be cancelled, so the thread can always set its result.
         future.set_running_or_notify_cancel()
 
-        def work() -> None:
+        def work(future: Future[T]) -> None:
             try:
                 future.set_result(call_for_future(fn, *args, **kwargs))
             except BaseException as error:  # noqa: BLE001 - raised by the task that waits
                 future.set_exception(error)
+                del future  # see runtime/failures.py
 
-        thread = threading.Thread(target=work, name=self._name, daemon=True)
+        thread = threading.Thread(target=work, args=(future,), name=self._name, daemon=True)
         thread.start()
         # A new set, because `shutdown` may be iterating over the old one in another thread.
         self._busy = {thread, *filter(threading.Thread.is_alive, self._busy)}

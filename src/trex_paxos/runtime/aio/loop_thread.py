@@ -231,7 +231,9 @@ class LoopThread(Generic[T_co]):
             self._check_open()
             try:
                 with suppress(RuntimeError):  # the loop has just ended, and so will the call
-                    self._loop.call_soon_threadsafe(lambda: tasks.append(self._begin(call, work)))
+                    self._loop.call_soon_threadsafe(
+                        lambda each: tasks.append(self._begin(each, work)), call
+                    )
                 wait_s = SIGNAL_S
                 while not call.done():
                     if limit_s <= 0:
@@ -256,7 +258,10 @@ class LoopThread(Generic[T_co]):
             if isinstance(error, asyncio.CancelledError):
                 raise self._broken_off()
             _explain_blocked_voter(error)
-        return call.result()
+        try:
+            return call.result()
+        finally:
+            del call, error  # see runtime/failures.py
 
     def _begin(self, call: Future[R], work: Callable[[], Awaitable[R]]) -> asyncio.Task[None]:
         task = asyncio.ensure_future(_settle(call, work))
@@ -433,6 +438,7 @@ async def _settle(call: Future[R], work: Callable[[], Awaitable[R]]) -> None:
         result = await work()
     except BaseException as error:  # noqa: BLE001 - raised by the thread that waits
         call.set_exception(error)
+        del call  # see runtime/failures.py
     else:
         call.set_result(result)
 

@@ -63,7 +63,7 @@ class Workers:
         Needs asyncio. If cancelled, this method still waits for the call to end, unless
         ``abandon_on_cancel``.
         """
-        job = _Job(function, args)
+        job = Job(function, args)
         self.submit(job)
         # A thread cannot be interrupted. A cancelled caller that left at once could close what the
         # job is still using. So the cancellation is kept, and raised when the job has ended.
@@ -77,10 +77,11 @@ class Workers:
                         raise
                     cancelled = error
         if cancelled is not None:
-            raise cancelled
-        if job.error is not None:
-            raise job.error
-        return cast("_R", job.result)
+            try:
+                raise cancelled
+            finally:
+                del cancelled  # see runtime/failures.py
+        return job.take()
 
     def retire(self, thread: threading.Thread) -> None:
         """Replace ``thread``, whose job takes too long, and give that thread the lowest priority.
@@ -112,7 +113,7 @@ class Workers:
         self._retired.discard(thread)
 
 
-class _Job(Generic[_R, *_Args]):
+class Job(Generic[_R, *_Args]):
     """A call and the outcome. ``done`` is set in the event loop that created the job.
 
     The thread stores the outcome before it tells the loop, which reads it only after ``done``.
@@ -120,19 +121,35 @@ class _Job(Generic[_R, *_Args]):
 
     def __init__(self, function: Callable[[*_Args], _R], args: tuple[*_Args]) -> None:
         self.done: Final = asyncio.Event()
-        self.result: _R | None = None
-        self.error: BaseException | None = None
+        self._result: _R | None = None
+        self._error: BaseException | None = None
         self._function = function
         self._args = args
         self._loop = asyncio.get_running_loop()
 
     def __call__(self) -> None:
+        """Make the call in this thread."""
         try:
-            self.result = self._function(*self._args)
+            self._result = self._function(*self._args)
         except BaseException as error:  # noqa: BLE001 - raised again in the loop
-            self.error = error
-        finally:
-            tell(self._loop, self.done.set)
+            self.end(error)
+            del self  # see runtime/failures.py
+        else:
+            self.end(None)
+
+    def end(self, error: BaseException | None) -> None:
+        """Tell the loop that the call has returned, or has failed with ``error``."""
+        self._error = error
+        tell(self._loop, self.done.set)
+
+    def take(self) -> _R:
+        """Return the result or raise the exception. Call this only once, after ``done``."""
+        if self._error is not None:
+            try:
+                raise self._error
+            finally:
+                self._error = None
+        return cast("_R", self._result)
 
 
 def tell(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
