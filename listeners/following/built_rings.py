@@ -102,6 +102,11 @@ class BuiltRings:
             steps = self.routing_steps(state, name, version, for_owners=for_owners)
             return routing or finished(steps)
 
+    def last_routing(self, name: str) -> tuple[Version, TableRouting] | None:
+        """The routing of the ring ``name`` that was computed last, and the version that it is for;
+        None if the ring has no routing."""
+        return self._routings.get(name)
+
     def known_routing(
         self, name: str, version: Version, *, for_owners: bool = False
     ) -> TableRouting | None:

@@ -111,7 +111,7 @@ class Bystander:
         self.leases, self.state = leases, MetadataMachine(log.state)
         self.views, self.plans = KeptViews(), KeptPlans()
         self.views.jump(log.state)
-        self.me = NodeProcess("1", b"", "salt", lease=leases["1"])
+        self.me = NodeProcess("1", b"", "salt", lease=leases["1"], label="saved")
         self.machine = NodeMachine(self.me, holds[1], 5000, deletes=True)
         self.machine.holding.phase = Phase.HELD
         self.view = self.newest_view()
