@@ -78,6 +78,7 @@ from trex_paxos.listeners.following.learning import Learning
 from trex_paxos.listeners.following.logs import LOG, log, log_failure
 from trex_paxos.listeners.following.machine_check import MachineCheck
 from trex_paxos.listeners.following.news import ClusterNews
+from trex_paxos.listeners.following.prepared_rings import PreparedRings
 from trex_paxos.listeners.following.progress import Lateness, Readiness, SlotWaiters
 from trex_paxos.listeners.following.ring_versions import RingVersions
 from trex_paxos.listeners.following.rings import NodeViews
@@ -205,6 +206,7 @@ class ListenerReplica:
         self._versions = RingVersions()
         self.view = ListenerView(replica.applied, self.state, self.built, confirmed=False)
         """The newest applied slot with its state and rings. Any thread may read this attribute."""
+        self.prepared: Final = PreparedRings(self.built, lambda: (self.state, self._versions))
         self.listeners_counted = 1
         """:meth:`listeners_known` as of the last turn. Any thread may read this attribute."""
         self.nodes: Final = NodeViews(lambda: self._replica.machine, lambda: self.state, self.built)
@@ -556,6 +558,7 @@ class ListenerReplica:
             log(logging.INFO, "listener.ready", name=self._name, applied=applied, tip=tip)
         elif not self.access.has_rules.is_set() and self.readiness.has_all_known(applied, tip):
             self.access.use_rules(self.state)
+        self.prepared.moved()
         self._sharing.moved()
 
     def _install(self, jump: Jump) -> None:
@@ -662,7 +665,7 @@ class ListenerReplica:
 
     def _jobs(self) -> Iterator[Callable[[], Awaitable[None]]]:
         yield from (self._main_loop, self.catching_up.run, self.network.serve)
-        yield from (self.barrier.run, self.differences.run)
+        yield from (self.barrier.run, self.differences.run, self.prepared.run)
         if self.network.asks_voters:
             yield partial(self.catching_up.ask_majority, self.barrier, self.readiness)
             yield self._history.run

@@ -19,6 +19,7 @@ from tests.work import Work
 from trex_paxos.core.metadata.commands import (
     Change,
     ConfigDelete,
+    ConfigPut,
     LevelRaise,
     MemberJoin,
     MemberLeave,
@@ -27,6 +28,7 @@ from trex_paxos.core.metadata.members import table, tokens
 from trex_paxos.core.metadata.rings import ring_of
 from trex_paxos.listeners import ListenerStoppedError
 from trex_paxos.listeners.following import built_rings, ring_versions
+from trex_paxos.listeners.view import routing_steps
 
 __all__ = ["backbone"]
 
@@ -85,6 +87,44 @@ async def test_the_last_caller_builds_the_ring_if_all_others_are_cancelled(voter
         await last
         assert all(task.cancelled() for task in others)
         assert prepared_owners(listener, monkeypatch) == ["r/old"]
+
+
+def is_up_to_date(listener):
+    return routing_steps(listener.last_known(), "r") is None
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        [MemberLeave("r/old"), *(MemberJoin(f"r/{n}") for n in range(7))],
+        [ConfigPut("ring/r/tokens_per_weight", "16")],
+    ],
+    ids=["members", "tokens"],
+)
+async def test_a_prepared_ring_is_updated_between_lookups(voters, monkeypatch, changes):
+    voters.append(put("ring/r/tokens_per_weight", "256"))
+    async with following(voters) as listener:
+        await listener.wait_ready(DEADLINE_S)
+        await listener.prepare_ring("r")
+        await listener.wait_applied(commit(voters, *map(engine, changes)), DEADLINE_S)
+        await until_async(lambda: is_up_to_date(listener), 20)
+        expected = list(ring_of(listener.state, "r").replicas("k"))
+        assert prepared_owners(listener, monkeypatch) == expected
+
+
+async def test_an_update_between_lookups_does_not_replace_a_newer_index(voters, monkeypatch):
+    async with following(voters) as listener:
+        await listener.wait_ready(DEADLINE_S)
+        await listener.prepare_ring("r")
+        builds = HeldBuilds(monkeypatch)
+        tokens = put("ring/r/tokens_per_weight", "16")
+        await listener.wait_applied(commit(voters, tokens), DEADLINE_S)
+        await until_async(lambda: builds.count)
+        await listener.wait_applied(commit(voters, engine(MemberJoin("r/new"))), DEADLINE_S)
+        builds.may_end.set()
+        listener.pick("k", "r")
+        await until_async(lambda: not listener.last_known()._built.turns._ends)
+        assert is_up_to_date(listener) and builds.count == 2
 
 
 async def test_a_close_ends_the_calls(voters, monkeypatch):
