@@ -3,7 +3,7 @@
     just bench-engine [--seconds 2] [--rounds 3]     # all systems in turns, and their ratios
     just bench-engine --only engine --callers 64     # one system at one load
     just bench-engine --only default 0.9.0 blocking 0.9.0-blocking    # the default settings
-    just bench-engine --only default 0.10.0          # beside the last release
+    just bench-engine --only default 0.13.0          # beside the last release
     just bench-engine --only waiters 0.9.0 blocking-waiters 0.9.0-blocking    # with 100 waiters
     just bench-engine --settings 1ms                 # do not look for PySyncObj's best setting
     just bench-engine --only arrivals                # independent callers, at half of the capacity
@@ -43,7 +43,7 @@ RELEASES = {
     "0.8.0-blocking": VERSIONS["0.8.0"],
     "0.9.0": VERSIONS["0.9.0"],
     "0.9.0-blocking": VERSIONS["0.9.0"],
-    "0.10.0": VERSIONS["0.10.0"],
+    "0.13.0": VERSIONS["0.13.0"],
 }
 BEFORE = {
     "default": "0.9.0",

@@ -246,7 +246,7 @@ SETTINGS: dict[str, Callable[[int, Layout], AbstractAsyncContextManager[object]]
     "engine": partial(_open_shipped, append_in_loop=True),
     "default": _open_shipped,
     "waiters": partial(_open_shipped, waiters=WAITERS),
-    "0.10.0": _open_shipped,
+    "0.13.0": _open_shipped,
     "0.9.0": _open_shipped,
     "0.8.0": _open_shipped,
     "blocking": _open_blocking,
