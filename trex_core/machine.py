@@ -161,6 +161,9 @@ class Machine(Protocol):
         ...
 
 
+_APPLIED: Final = OutcomeStatus.APPLIED  # Python 3.11 looks up an enum's member slowly
+
+
 class GuardedMachine:
     """A wrapper that catches exceptions in a machine's ``apply``.
 
@@ -206,7 +209,7 @@ class GuardedMachine:
         and ``MemoryError`` are not caught.
         """
         if self._total:
-            return OutcomeStatus.APPLIED, self.machine.apply(slot, command)
+            return _APPLIED, self.machine.apply(slot, command)
         failure = message = ""
         try:
             result = self.machine.apply(slot, command)
@@ -223,7 +226,7 @@ class GuardedMachine:
         if not self._undoes:
             if failure:
                 return OutcomeStatus.FAILED, f"{failure}\n{message}".encode("utf-8", "replace")
-            return OutcomeStatus.APPLIED, result
+            return _APPLIED, result
         if failure:
             self._undo()
             return OutcomeStatus.FAILED, failure.encode("utf-8", "replace")
@@ -232,7 +235,7 @@ class GuardedMachine:
         is_long = len(self._since) - self._tried >= self._commands_max
         if is_long or self._since_bytes >= self._bytes_max:
             self._rebase()
-        return OutcomeStatus.APPLIED, result
+        return _APPLIED, result
 
     def query(self, query: bytes) -> bytes:
         """Answer a read. Raises :class:`QueryFailed` with the class name if the machine raises."""

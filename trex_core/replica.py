@@ -41,6 +41,7 @@ from trex_paxos.core.wire.messages import (
 )
 
 _M = TypeVar("_M", bound=Machine)
+_ERA: Final = Kind.ERA  # Python 3.11 looks up an enum's member slowly
 _CHUNKS: Final = "snapshot must return chunks of bytes, such as [data], and not bytes or text"
 
 
@@ -265,7 +266,7 @@ class MachineReplica(Generic[_M]):
             delivered = deliver(slot, decoded)
             hash_result(slot, decoded.command, delivered)
             self.applied, self.chain = slot, chain
-            if self.eras is None or self.eras.coming is not None or decoded.kind == Kind.ERA:
+            if self.eras is None or self.eras.coming is not None or decoded.kind == _ERA:
                 if self.genesis is None and decoded.kind == Kind.GENESIS:
                     self.level_first = decoded.sequence
                 self.genesis = genesis_of((value,), self.genesis)

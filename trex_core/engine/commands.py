@@ -66,6 +66,8 @@ BUSY_COMMANDS: Final = 3
 """This many keep a link busy, even if each is larger than the window."""
 BRIEF_TICKS: Final = 50
 """A wait of up to this length is no sign of an overload."""
+_APPLIED: Final = OutcomeStatus.APPLIED  # Python 3.11 looks up an enum's member slowly
+_GAP: Final = OutcomeStatus.GAP
 _USED_BEFORE: Final = f"{WENT_BACK}. The log has commands of a start that it has forgotten"
 
 
@@ -278,7 +280,7 @@ class Commands:
         self._answer(value.sequence, outcome, cause)
 
     def _answer(self, sequence: int, outcome: Delivered, cause: Exception | None = None) -> None:
-        if outcome.status == OutcomeStatus.GAP or sequence not in self._sent:
+        if outcome.status == _GAP or sequence not in self._sent:
             return  # it has overtaken an earlier command and is sent again, or it is a repeat
         sent = self._sent.pop(sequence)
         self._sent_bytes -= sent.size
@@ -286,7 +288,7 @@ class Commands:
         # OL1: a caller that still waits has missed nothing, however late the answer is.
         deadline = sent.deadline_tick if sent.command is None else inf
         self._overload.answered(self._tick, sent.submitted_tick, sent.tick, deadline)
-        if outcome.status == OutcomeStatus.APPLIED:
+        if outcome.status == _APPLIED:
             self._requests.answer(sent.request, outcome.body)
         elif outcome.status == OutcomeStatus.FAILED:
             self._requests.answer(sent.request, error=_failure(outcome, cause))

@@ -63,9 +63,10 @@ class _Inbox:
         if unanswered > self.next:  # an earlier leader has proposed those below
             self.next = unanswered
             self.values = {key: value for key, value in self.values.items() if key >= unanswered}
+        skipped, usual = Kind.SKIP, Kind.COMMAND
         for sequence, command in enumerate(forward.commands, forward.first):
             if sequence >= self.next:
-                kind = Kind.SKIP if command is None else Kind.COMMAND
+                kind = skipped if command is None else usual
                 value = Value(kind, ballot, 0, self.session, sequence, unanswered, command or b"")
                 self.values[sequence] = encode_value(value)
 

@@ -230,7 +230,7 @@ class Node:
 
     def _reject_if_outvoted(self) -> None:
         """P13: end the requests that this voter would answer from a state that is outvoted."""
-        if self._standing() is not Standing.OUTVOTED:
+        if not self.store.marks.differing or self._standing() is not Standing.OUTVOTED:
             return
         for request in (*self._queries.take_linearizable_reads(), *self._commands.open_requests()):
             if self._commands.give_up(request):
@@ -455,9 +455,9 @@ class Node:
     def _apply(self, run: FixedRun) -> None:
         replica, commands, hash_slots = self._replica, self._commands, self._comparing.hash_slots
         self.store.add(run)
-        checksums = self.store.log.checksums
+        checksums, hashes = self.store.log.checksums, replica.hashes
         for slot, _, outcome in replica.apply(run):
-            checksums.append(replica.hashes.last_outcome)
+            checksums.append(hashes.last_outcome)
             value = replica.value
             # Checked at each slot, since later slots of this run may use the session. Session 0
             # means none, both in a value and in `commands`.

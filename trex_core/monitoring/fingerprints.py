@@ -172,11 +172,8 @@ class OwnHashes:
         self._first = self._next = self._hash = self._last = 0
         self._outcomes: Final[deque[int]] = deque(maxlen=2 * CHAIN_CHECK_SLOTS)
         """A hash for each slot up to ``_last``. The older half is for replicas that are behind."""
-
-    @property
-    def last_outcome(self) -> int:
+        self.last_outcome = 0
         """The hash of the slot that was just applied. Engines store it, so it must never change."""
-        return self._outcomes[-1]
 
     def remember(self, outcomes: Sequence[int]) -> None:
         """Right after a restore, take the stored hashes of the snapshot's last slots. They are then
@@ -207,6 +204,7 @@ class OwnHashes:
             self._hash = crc32(body, (self._hash + seed) & _CRC_MASK)
             outcome = crc32(body, seed & _CRC_MASK)
         self._outcomes.append(outcome)
+        self.last_outcome = outcome
         if not slot % self.span_slots:
             self._next = 0
             if slot - self._first + 1 == self.span_slots:
