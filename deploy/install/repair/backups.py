@@ -22,7 +22,7 @@ _NAMES_SHOWN: Final = 5
 def fetch_backup(name: str | None) -> None:
     """Copy the newest intact backup, or the one called ``name``, to ~/trex/fetched.backup."""
     draft = files.HOME / ".fetching.backup"
-    download(name, draft)
+    download(name, draft, timeout_s=None)  # the way to get a large backup over a slow link
     if FETCHED.exists() and not filecmp.cmp(draft, FETCHED, shallow=False):
         files.set_aside(FETCHED)
     files.rename(draft, FETCHED)
@@ -30,7 +30,9 @@ def fetch_backup(name: str | None) -> None:
     to_do(f"If you want to restore this backup, run: restore_backup {FETCHED}")
 
 
-def download(name: str | None, target: Path) -> trex.Snapshot:
+def download(
+    name: str | None, target: Path, timeout_s: float | None = server.DOWNLOAD_S
+) -> trex.Snapshot:
     """Copy the backup called ``name``, by default the newest intact one, to ``target``."""
     if not (app := os.environ.get("APP")):
         raise RepairError("APP is not set. Set it in ~/trex/settings.sh, and load that file again.")
@@ -44,7 +46,7 @@ def download(name: str | None, target: Path) -> trex.Snapshot:
         raise RepairError(f"{app} has no backup called {name}. {newest}")
     for each in [name] if name else names:
         say(f"Fetching {paths[each]} from {app}.")
-        if found := server.fetch_intact(app, paths[each], target):
+        if found := server.fetch_intact(app, paths[each], target, timeout_s):
             return found
     if name:
         raise RepairError(f"{name} cannot be used. Pass another name. {newest}")

@@ -78,11 +78,13 @@ def require_no_other_voter(host: str, cluster: ClusterFile, number: int | None =
             )
 
 
-def fetch_intact(host: str, source: str, target: Path) -> trex.Snapshot | None:
+def fetch_intact(
+    host: str, source: str, target: Path, timeout_s: float | None = DOWNLOAD_S
+) -> trex.Snapshot | None:
     """Copy a backup or a snapshot from a server. Returns None if the file is unreadable or corrupt
     there, and raises :class:`RepairError` if the transfer fails."""
     try:
-        data = ssh.exchange(host, followers.read_file, {"path": source}, timeout_s=DOWNLOAD_S)
+        data = ssh.exchange(host, followers.read_file, {"path": source}, timeout_s=timeout_s)
     except ssh.StepFailedError as error:
         if error.code == ssh.CONNECTION_FAILED:
             raise
