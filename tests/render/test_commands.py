@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.waiting import SOON_S
+from trex_paxos.render import commands
 from trex_paxos.render.commands import (
     CUT_OFF,
     END_BYTES,
@@ -36,6 +37,22 @@ async def test_the_log_gets_only_the_start_of_a_long_output(capfdbinary):
     assert capfdbinary.readouterr().err == bytes(LOGGED_BYTES_MAX) + CUT_OFF
     with pytest.raises(RenderError, match=f"{OUTPUT_ENDS}bad$"):
         await run_command(options, "check", Path("f"))
+
+
+async def test_output_is_logged_again_after_the_log_was_blocked(capfd, monkeypatch, tmp_path):
+    class BusyOnce:
+        def acquire(self, timeout):
+            was_busy = (tmp_path / "busy").exists()
+            (tmp_path / "busy").touch()
+            return was_busy and timeout > 0
+
+        def release(self):
+            pass
+
+    monkeypatch.setattr(commands, "_LOGGING", BusyOnce())
+    then = f"echo lost; timeout 20 sh -c 'until [ -e {tmp_path}/busy ]; do :; done'; echo kept"
+    await run_command(FileOptions(Path("t"), Path("f"), then=then), "then", Path("f"))
+    assert capfd.readouterr().err == "kept\n"
 
 
 RUN = """

@@ -118,11 +118,12 @@ class _Output:
             self._room -= len(data)
 
     def _log(self) -> None:
-        while (data := self._unlogged.get()) and _LOGGING.acquire(timeout=1):
-            with suppress(OSError):
-                while data:
-                    data = data[os.write(STANDARD_ERROR, data) :]
-            _LOGGING.release()
+        while data := self._unlogged.get():
+            if _LOGGING.acquire(timeout=1):
+                with suppress(OSError):
+                    while data:
+                        data = data[os.write(STANDARD_ERROR, data) :]
+                _LOGGING.release()
 
     def _copy(self) -> None:
         try:
