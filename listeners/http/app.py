@@ -97,8 +97,7 @@ async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Res
     listener does not know each change after your last event.
     """
     about, access = asked(request, Since), ReadAccess(request.scope)
-    if about.kind not in ("lease", "claim"):  # their keys are numbers
-        access.need_part(about.prefix)
+    access.need_part("" if about.kind in ("lease", "claim") else about.prefix)  # keys are numbers
     watch.check_not_diverged()
     since = about.since
     if last := request.headers.get("last-event-id"):

@@ -235,6 +235,7 @@ def _of_prefix(_listener: Listener, about: OfPrefix, access: ReadAccess) -> Touc
 
 def _of_members(listener: Listener, about: OfMembers, access: ReadAccess) -> Touches:
     if about.only is None:
+        access.need_part("")
         return access.cut(lambda change: change.kind == "member")
     name = about.only.name
 
@@ -265,6 +266,8 @@ def _ring_set_by(change: Change) -> str | None:
 
 
 def _of_rings(listener: Listener, _about: ReadParameters, access: ReadAccess) -> Touches:
+    access.need_part("")
+
     def touches(change: Change) -> bool:
         name = _ring_set_by(change)
         if name is None:

@@ -85,7 +85,23 @@ async def test_the_write_credentials_limit_a_token_but_no_certificate(served, ba
         assert (await web.ask("/v1/config/other%2Fa", **token)).error == (403, "forbidden")
         assert (await web.ask("/v1/config/app%2Fa", **token)).error == (404, "not_found")
         assert (await web.ask("/v1/changes?prefix=other/", **token)).error == (403, "forbidden")
-        assert (await web.ask("/v1/config", **token)).json["entries"] == []
+        assert (await web.ask("/v1/config?prefix=app/", **token)).json["entries"] == []
+
+
+@pytest.mark.parametrize("has_token", [True, False])
+async def test_the_write_credentials_never_shorten_a_list(served, backbone, tmp_path, has_token):  # noqa: F811
+    server, port = served(
+        Tokens(token_file(tmp_path, TOKEN)) if has_token else None,
+        ceiling=issue(backbone.cluster, Grant("limited", "writer", ("app/",), ("app/",))),
+        is_insecure=not has_token,
+    )
+    login = {"authorization": f"Bearer {TOKEN}"} if has_token else {}
+    lists = "config", "config?prefix=a", "members", "rings", "prometheus/targets", "changes"
+    async with server:
+        for path in (*lists, "changes?kind=claim"):
+            async with Web(port).open(f"/v1/{path}", **login) as stream:
+                assert stream.answer.status == 403, path
+        assert (await Web(port).ask("/v1/config?prefix=app/", **login)).status == 200
 
 
 def without_certificate():

@@ -3,6 +3,9 @@
 A request for a name outside those prefixes is rejected, whether or not the name exists. Lists and
 changes are filtered, but a list with no readable part is rejected. A lease has no name, so a
 restricted caller sees a lease only through the rows that are attached to it.
+
+A caller with a token or without a login may not know that the listener's write credentials limit
+it, and would take a filtered list for a whole one. So its lists must be wholly readable.
 """
 
 from __future__ import annotations
@@ -26,6 +29,7 @@ class ReadAccess:
 
     def __init__(self, scope: Scope) -> None:
         grants = grant_in(scope), scope.get("state", {}).get(CEILING)
+        self._may_filter: Final = grants[0] is not None
         self._limits: Final[list[Grant]] = [each for each in grants if each and each.read_prefixes]
 
     def _hiding(self, name: str) -> Grant | None:
@@ -48,11 +52,11 @@ class ReadAccess:
             raise RefusedError(403, "forbidden", why_unreadable(limited, what))
 
     def need_part(self, prefix: str) -> None:
-        """Raise :class:`RefusedError` unless the request may read some names with ``prefix``."""
+        """Raise :class:`RefusedError` unless the request may list the names with ``prefix``."""
         # A watch waits for the listener by listing its own prefix plus the last character.
         prefix = prefix.rstrip("\U0010ffff")
-        if not any(self._parts(prefix)):
-            self.need(prefix, f"the prefix {prefix[:200]!r}")
+        if not (self._may_filter and any(self._parts(prefix))):
+            self.need(prefix, f"the prefix {prefix[:200]!r}" if prefix else "the whole list")
 
     def _parts(self, prefix: str) -> Iterator[str]:
         """The prefixes of the readable names that begin with ``prefix``, ascending."""
