@@ -643,15 +643,12 @@ def _cannot_listen(folder: Path | None, cluster: ClusterConfig) -> str:
     return ""
 
 
-def if_readable(client: Client, nothing: str, prefix: str = "") -> str:
-    """The message for an empty listing of ``prefix``: the text ``nothing``, plus the certificate's
-    read limit if that limit may have hidden entries.
-    """
+def say_read_limit(client: Client, prefix: str = "") -> None:
+    """Print the certificate's read limit on stderr, if it may hide entries with ``prefix``."""
     from trex_paxos.core.access import may_read
     from trex_paxos.voters.driver.driver import grant_held_by
 
     grant = grant_held_by(client.driver)
-    if may_read(grant, prefix):
-        return nothing
-    reach = ", ".join(map(repr, grant.readable or ()))
-    return f"{nothing}, as far as this certificate may read: only names that begin with {reach}"
+    if not may_read(grant, prefix):
+        reach = ", ".join(map(repr, grant.readable or ()))
+        say(f"This shows what this certificate may read: only names that begin with {reach}")

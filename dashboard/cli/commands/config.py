@@ -21,10 +21,10 @@ from trex_paxos.dashboard.cli.common import (
     Local,
     end,
     given_value,
-    if_readable,
     on_cluster,
     output,
     say,
+    say_read_limit,
 )
 
 if TYPE_CHECKING:
@@ -283,7 +283,8 @@ async def config_list(
     """List the keys that begin with PREFIX, with their values."""
     entries = await client.list(prefix, linearizable=not local)
     nothing = f"No key begins with {prefix!r}" if prefix else "There are no keys"
-    _show(call, entries, if_readable(client, nothing, prefix))
+    say_read_limit(client, prefix)
+    _show(call, entries, nothing)
 
 
 # --- many keys at once --------------------------------------------------------------------------
@@ -325,8 +326,7 @@ def config_export(
 
     async def work(client: Client) -> None:
         entries = await client.list(prefix, linearizable=not local)
-        if (note := if_readable(client, "This is all", prefix)) != "This is all":
-            say(note)
+        say_read_limit(client, prefix)
         exported = bulk.exported(entries, prefix)
         if leased := [each.key for each in exported if each.lease]:
             say(bulk.skipped_note(leased))

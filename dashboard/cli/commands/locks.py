@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from trex_paxos.dashboard.cli.commands import Subcommand
-from trex_paxos.dashboard.cli.common import REFUSED, Call, Rows, end, if_readable, on_cluster
+from trex_paxos.dashboard.cli.common import REFUSED, Call, Rows, end, on_cluster, say_read_limit
 from trex_paxos.dashboard.cli.hangup import outlast_hangup
 
 if TYPE_CHECKING:
@@ -157,7 +157,8 @@ async def locks(
         row["token"] = row["token"] or None  # as in SQL
     columns = ("kind", "name", "claim", "value", "lease", "shared", "permits", "token")
     ordered = [{each: row[each] for each in (*columns, "waiting")} for row in rows]
-    call.show(ordered, if_readable(client, "Nobody holds a lock or an election", prefix))
+    say_read_limit(client, prefix)
+    call.show(ordered, "Nobody holds a lock or an election")
 
 
 def _run(
@@ -293,4 +294,5 @@ async def lease_revoke(client: Client, lease: LeaseId) -> Rows:
 async def lease_list(client: Client, call: Call) -> None:
     """List the leases."""
     rows: Rows = [{"lease": lease.id, "ttl_ms": lease.ttl_ms} for lease in await client.leases()]
-    call.show(rows, if_readable(client, "There are no leases"))
+    say_read_limit(client)
+    call.show(rows, "There are no leases")

@@ -16,9 +16,9 @@ from trex_paxos.dashboard.cli.common import (
     Local,
     Rows,
     end,
-    if_readable,
     on_cluster,
     say,
+    say_read_limit,
 )
 from trex_paxos.dashboard.cli.hangup import outlast_hangup
 from trex_paxos.dashboard.cli.holding_options import holding_options, seconds
@@ -192,7 +192,8 @@ async def members_list(
     members = await client.members(ring=ring, linearizable=not local)
     nothing = f"The ring {ring} has no members" if ring else "The default ring has no members"
     if ring is None:
-        nothing = if_readable(client, "There are no members")
+        say_read_limit(client)
+        nothing = "There are no members"
     absent = (each for each in members if each.state != "up")
     gone = None if local else await without_process(client, absent)  # leases need a leader
     call.show(member_rows(members.rows, as_json=call.as_json, gone=gone), nothing)

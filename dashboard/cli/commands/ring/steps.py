@@ -26,9 +26,9 @@ from trex_paxos.dashboard.cli.commands.ring.progress import (
 from trex_paxos.dashboard.cli.common import (
     Call,
     Rows,
-    if_readable,
     on_cluster,
     say,
+    say_read_limit,
 )
 
 if TYPE_CHECKING:
@@ -109,7 +109,7 @@ async def _list_plans(client: Client, call: Call, name: str | None) -> None:
     found.sort(key=lambda each: each[1].members)
     nothing = "There are no plans"
     if name is None:
-        nothing = if_readable(client, nothing, "ring-plans/")
+        say_read_limit(client, "ring-plans/")
     call.show([_waiting_row(call, *each) for each in found], nothing)
     call.explain((wait.words(now_ms()), wait.advice) for _, wait in found)
 

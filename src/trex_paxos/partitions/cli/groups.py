@@ -16,10 +16,10 @@ from trex_paxos.dashboard.cli.common import (
     Key,
     Rows,
     end,
-    if_readable,
     on_cluster,
     output,
     say,
+    say_read_limit,
 )
 from trex_paxos.partitions.cli.advice import command_line
 
@@ -83,7 +83,8 @@ async def partitions(client: Client, call: Call) -> None:
 
     groups = await read_groups(client, is_overview=True)
     rows = [views.group_row(each, as_json=call.as_json) for each in groups]
-    call.show(rows, if_readable(client, "There are no groups", PREFIX))
+    say_read_limit(client, PREFIX)
+    call.show(rows, "There are no groups")
 
 
 @partitions_app.command("show")
