@@ -179,6 +179,7 @@ KNOWN = {
     "src/trex_paxos/etcd/importer/source.py": None,  # and the etcd that the operator names to it
     "src/trex_paxos/etcd/importer/target.py": None,  # its own record, from a voter by TLS
     "voters/txnfile.py": "http.txn",
+    "listeners/writes/holders.py": None,  # an error that its own process has encoded
     "listeners/writes/orders.py": None,  # a body that the route's own decoder has taken
     "src/trex_paxos/render/sources.py": None,  # the answer of the listener that the user names
     "src/trex_paxos/render/parsing.py": None,  # tests/render/test_filters.py

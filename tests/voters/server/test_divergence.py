@@ -252,6 +252,7 @@ class Shop:
     tags: set[str]
     db: sqlite3.Connection
     texts = itertools.count()
+    not_state = ("Shop.texts",)
 
     def __init__(self) -> None:
         self.stock, self.tags = {}, set()
