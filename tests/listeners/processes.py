@@ -58,7 +58,7 @@ async def listener_process(
         stderr=subprocess.PIPE,
     )
     lines = TextReceiveStream(process.stderr)
-    held = ""
+    held, seen = "", set()
 
     async def until(event: str) -> dict:
         nonlocal held
@@ -67,12 +67,15 @@ async def listener_process(
                 while "\n" in held:
                     line, held = held.split("\n", 1)
                     entry = json.loads(line)
+                    seen.add(entry["event"])
                     if entry["event"] == event:
                         return entry
                 held += await lines.receive()
 
     try:
         await until(awaited)
+        if awaited == "listener.ready" and "listener.started" not in seen:
+            await until("listener.started")  # only now is the SQL socket open
         yield process, until
     finally:
         with suppress(ProcessLookupError):
