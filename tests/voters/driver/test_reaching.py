@@ -14,7 +14,7 @@ import pytest
 from tests.credentials import folder
 from tests.stream_server import StreamServer
 from tests.voters.fake_gateway import CLUSTER_ID, Do, FakeCluster
-from trex_paxos.core.wire.messages import Status, StatusRequest
+from trex_paxos.core.wire.messages import Era, Eras, Seat, Status, StatusRequest
 from trex_paxos.voters import OutcomeUnknown, Unauthorized, Unavailable, connect
 from trex_paxos.voters.driver import admin
 from trex_paxos.voters.driver.connection import _Link, _LinkLost
@@ -65,6 +65,7 @@ async def test_distant_voters_need_only_a_longer_deadline(far):
         from_afar(fake.config, far) as config,
         connect(config, folder(fake.config), deadline_s=40) as client,
     ):
+        fake.eras = Eras(Era(0, 1, 0, tuple(Seat(voter, voter) for voter in (1, 2, 3))))
         _, leader, _ = await asyncio.gather(
             client.put("a", "1"), client.driver.find_leader(), client.get("a", read="local")
         )
