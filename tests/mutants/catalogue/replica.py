@@ -82,7 +82,7 @@ MUTANTS = (
         "replica-ignores-a-change-of-voters",
         "a fixed change of the voters takes effect",
         REPLICA,
-        " or decoded.kind == Kind.ERA",
+        " or decoded.kind == _ERA",
         "",
         "core/test_replica.py::test_the_voters_change_at_the_first_slot_of_their_era",
     ),
