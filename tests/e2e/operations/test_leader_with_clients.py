@@ -1,4 +1,4 @@
-"""Voters report their clients to each other, also while some of them run the last release."""
+"""Voters report their clients to each other, also while some of them run 0.13.0, which does not."""
 
 import asyncio
 from contextlib import ExitStack
@@ -7,7 +7,7 @@ import anyio
 import pytest
 
 from tests.e2e.harness import DEADLINE_S, config_of, put, start, stop
-from tests.releases import LAST, check_out, environment_of
+from tests.releases import VERSIONS, check_out, environment_of
 from trex_paxos.core.wire.messages import FLEET
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.driver.driver import Driver
@@ -17,10 +17,10 @@ TIMING = {"heartbeat_ticks": 50, "election_ticks_min": 300, "election_ticks_max"
 """A follower's answer stays recent for a second, even on a busy machine."""
 
 
-async def test_leadership_follows_the_clients_beside_a_voter_of_the_last_release(tmp_path):
-    last = environment_of(check_out(LAST, tmp_path / LAST))
+async def test_leadership_follows_the_clients_beside_a_voter_of_0_13_0(tmp_path):
+    old = environment_of(check_out(VERSIONS["0.13.0"], tmp_path / "old"))
     with LocalCluster(tmp_path / "cluster", 3, timing=TIMING) as cluster, ExitStack() as links:
-        for voter, environment in ((1, last), (2, {}), (3, {})):
+        for voter, environment in ((1, old), (2, {}), (3, {})):
             await start(cluster, f"voter-{voter}", environment)
         config = config_of(cluster)
         driver = Driver(config, cluster.credentials(), DEADLINE_S)
@@ -45,7 +45,7 @@ async def test_leadership_follows_the_clients_beside_a_voter_of_the_last_release
             with anyio.fail_after(DEADLINE_S):
                 while not await leads(3):
                     await put(driver, "leader", "2")
-            await start(cluster, "voter-1", last)
+            await start(cluster, "voter-1", old)
 
             # The old voter reports no clients, and the lowest id does not decide.
             await make_leader(1)
