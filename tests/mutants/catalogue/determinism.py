@@ -47,7 +47,7 @@ MUTANTS = (
         REPLAY,
         "restores=bool(variant)",
         "restores=False",
-        f"{TESTS}::test_what_a_snapshot_cannot_hold_is_named[own restore]",
+        f"{TESTS}::test_what_two_processes_may_have_alike_by_luck_is_found[global-global variable]",
     ),
     one(
         "determinism-lets-queries-write",

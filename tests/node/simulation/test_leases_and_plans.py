@@ -193,10 +193,13 @@ def test_an_owner_that_has_lost_a_write_before_its_acknowledgment_gets_it_again(
         assert world.end(writes) == len(KEYS)
 
 
-def test_a_copy_from_a_new_process_with_an_empty_disk_does_not_count():
+@pytest.mark.parametrize("has_stamps", [True, False])
+def test_a_copy_from_a_new_process_with_an_empty_disk_does_not_count(has_stamps):
     with store() as world:
         stop(world, "b")
         world.write_all(world.running["a"])
+        if not has_stamps:
+            without_stamps(world, "ac")
         hang(world, "copy request")
         world.start("b")
         world.run_until(lambda: world.running["b"].me.copies)

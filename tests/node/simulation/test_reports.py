@@ -279,11 +279,14 @@ def test_a_node_that_has_lost_its_data_goes_down_even_if_it_is_needed(is_stuck):
         reach(world, "b", "down")
 
 
-def test_a_node_that_has_lost_its_data_is_no_source():
+@pytest.mark.parametrize("keeps_label", [False, True])
+def test_a_node_that_has_lost_its_data_is_no_source(keeps_label):
     with store(2, 1, 2) as world:
         stop(world, "b")
-        world.may_need_consent = True
+        world.may_need_consent, label = True, world.disks["a"].label
         world.running["a"].lose_data()
+        if keeps_label:  # a program may store the label apart from the data
+            world.disks["a"].label = label
         reach(world, "a", "returning")
         world.settle()
         assert status(world, "a") == "returning"

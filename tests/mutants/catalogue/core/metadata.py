@@ -77,7 +77,7 @@ MUTANTS = (
         CLAIMS,
         "queue.ids.since(queue.newest + 1)",
         "queue.ids.since(queue.newest + 2)",
-        "simulation/test_locks.py::test_locks_where_only_their_holders_and_leaders_come_to_harm",
+        "core/metadata/test_claims.py::test_one_holds_and_the_next_is_granted_by_the_slot_that_ends_it",
     ),
     one(
         "new-command-at-an-old-level",

@@ -172,7 +172,7 @@ MUTANTS = (
         TRANSITIONS,
         "replace(node, epoch=slot, has_data=has_data,",
         "replace(node, has_data=has_data,",
-        STORY + "an_owner_that_has_lost_a_write_before_its_acknowledgment_gets_it_again",
+        "core/metadata/nodes/test_node_rows.py::test_a_node_keeps_its_place_through_all_its_statuses",
     ),
     one(
         "nodes-fetch-in-old-epoch",
