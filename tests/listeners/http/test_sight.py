@@ -55,7 +55,9 @@ async def here(backbone, tmp_path):
 async def test_lists_are_cut_and_other_things_are_refused_whether_they_exist_or_not(here):
     ask = here.web.ask
     for prefix in ("", "a", "app", "app/", "app/a", "p"):
-        entries = (await ask(f"/v1/config?prefix={prefix}")).json["entries"]
+        answer = await ask(f"/v1/config?prefix={prefix}")
+        assert answer.status == 200
+        entries = answer.json["entries"]
         assert [each["key"] for each in entries] == [key for key in SEEN if key.startswith(prefix)]
     for prefix in ("hidden", "missing"):
         assert (await ask(f"/v1/config?prefix={prefix}")).status == 403

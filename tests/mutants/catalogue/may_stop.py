@@ -37,6 +37,7 @@ MUTANTS = (
         "trex_core/metadata/nodes/notes.py",
         "not member.node.listens or view.carries_stamps(member)",
         "view.carries_stamps(member)",
-        OVER_HTTP,
+        "core/metadata/nodes/test_node_rows.py::"
+        "test_an_older_node_without_stamps_is_asked_to_show_work_only_if_it_has_no_listener",
     ),
 )

@@ -38,6 +38,7 @@ MUTANTS = (
         "                request.end(action, peer, None, error)\n            else:",
         "                request.end(action, peer, error, None)\n            else:",
         WRITE + "[async]",
+        dies_of="MisuseError",  # the failure has no stamp, so it cannot pass for an answer
     ),
     one(
         "node-shell-blocking-write-one-owner",
@@ -46,6 +47,7 @@ MUTANTS = (
         "            request.end(action, peer, None, error)\n        else:",
         "            request.end(action, peer, error, None)\n        else:",
         WRITE + "[blocking]",
+        dies_of="MisuseError",
     ),
     one(
         "node-shell-version-dropped",

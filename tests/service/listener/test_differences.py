@@ -69,7 +69,8 @@ async def test_other_results_are_logged_reported_and_end_readiness_until_a_snaps
         slot = voters.fix(encode_command(ConfigPut("k", "w")))
         voters.cut_log()  # the other two may still hold the slots before, but not this one
         await wrong.wait_applied(slot)
-        assert (wrong.ready, wrong.local.balance("ann")) == (True, CHAIN_CHECK_SLOTS)
+        assert wrong.ready
+        assert wrong.local.balance("ann") == CHAIN_CHECK_SLOTS
 
 
 async def test_a_listener_of_the_metadata_compares_its_results():

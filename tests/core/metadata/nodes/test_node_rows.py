@@ -9,6 +9,7 @@ from tests.core.metadata.nodes.logs import NodeLog
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.cost import QUICK_ROWS, may_take_long
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.nodes.notes import answers_questions
 from trex_paxos.core.metadata.nodes.restoring import why_not_deleting, without_sources
 from trex_paxos.core.metadata.nodes.status import changes_node
 from trex_paxos.core.metadata.rings.places import digest_of, places_unchanged
@@ -207,3 +208,11 @@ def test_after_a_restore_no_node_is_live_or_a_source():
     assert not view.plans and not view.sources("abc")
     assert "trex config delete 'ring-fetched/@restored'" in why_not_deleting(view)
     assert without_sources(log.state, 1234).row_bytes == log.state.row_bytes
+
+
+@pytest.mark.parametrize("listens", [False, True])
+def test_an_older_node_without_stamps_is_asked_to_show_work_only_if_it_has_no_listener(listens):
+    log = NodeLog()
+    log.expire("a")
+    log.start("a", listens=listens)
+    assert answers_questions(log.view, log.state.members["a"]) is not listens
