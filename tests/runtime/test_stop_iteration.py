@@ -64,6 +64,12 @@ async def test_the_task_that_waits_gets_an_error(way, kind):
     assert caught.value.__cause__ is stop
 
 
+@pytest.mark.anyio
+async def test_the_error_of_a_thread_blames_the_function_and_not_a_coroutine():
+    with pytest.raises(RuntimeError, match=r"The function raised StopIteration"):
+        await call_in_thread(iter(()).__next__)
+
+
 @pytest.mark.parametrize("kind", [StopIteration, NoMorePages], ids=["plain", "subclass"])
 def test_a_blocking_copy_that_raises_it_is_called_again(kind):
     calls = []

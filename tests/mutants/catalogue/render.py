@@ -79,6 +79,7 @@ MUTANTS = (
         "if self._has_skipped:",
         "if False:",
         "render/test_cost.py::test_a_member_is_judged_in_the_place_that_it_finally_gets",
+        dies_of="RenderError",
     ),
     one(
         "render-keeps-standby",

@@ -70,6 +70,7 @@ _EDITS = (
     ("levels-names", "nor have the levels", READING, " if may_read(grant, each.name))", ")", STATUS),
     ("voter-does-not-ask", "a voter judges each request of a limited client", "voters/net/clients.py", "        if grant.read_prefixes:\n", "        if False:\n", CUT),
     ("voter-does-not-cut", "a voter cuts its answers", REPLICA, "        if not grant.read_prefixes:\n", "        if True:\n", CUT),
+    ("voter-does-not-cut-pages", "a voter cuts a list as of one slot too", REPLICA, "else answer_within(grant, state, query)", "else answer(state, query)", CUT),
     ("voter-tells-of-claims", "a voter hides the claims of others", REPLICA, "        if grant.read_prefixes:\n", "        if False:\n", HIDDEN),
     ("voter-tells-of-rings", "a voter refuses the rings of others", REPLICA, "return why_not_answer(grant, self.machine.state, query)", 'return ""', VOTER + "a_member_joins_its_own_ring_and_sees_no_other"),
     ("voter-whole-status", "a voter cuts its status", REQUESTS, "status_within(client.holder.grant, self._status(client, request))", "self._status(client, request)", HIDDEN),

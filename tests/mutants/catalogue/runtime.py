@@ -231,11 +231,12 @@ MUTANTS = (
     ),
     one(
         "stop-iteration-aside",
-        "a StopIteration in a thread is an error of the task that waits",
+        "a StopIteration in a thread is reported as an error of the function",
         DAEMONS,
         "call_for_future(call)",
         "call()",
-        STOPPED + "[call_in_thread-subclass]",
+        "runtime/test_stop_iteration.py::"
+        "test_the_error_of_a_thread_blames_the_function_and_not_a_coroutine",
     ),
     one(
         "stop-iteration-executor",

@@ -39,7 +39,6 @@ _ROWS = {
         ("event", _STANDARD, "        new.set()\n", "        pass\n", _STAYS),
         ("semaphore", _STANDARD, "new.acquire(blocking=False)", "pass", _STAYS),
         ("level", "snapshots/objects/rows.py", "level > OBJECTS", "level >= OBJECTS", _RANDOM),
-        ("typed-path", "values/kinds.py", "if _attributes_of(path) !=", "if 0 and 0 !=", _TYPED),
         ("new", "definition/class_info.py", " or self._has_new_arguments", "", _INTERNED),
         ("counter", "definition/variables.py", "or each.module in held", "", _COUNTERS),
         ("lambda", _INNER, "if checksum and all(", "if 0 and all(", _MIXED),
@@ -47,8 +46,19 @@ _ROWS = {
 }
 """By rule: a name, a file, the text that the mutant replaces, the new text, and the test."""
 
-MUTANTS = tuple(
-    one(f"objects-{name}", rule, _SERVICE + file, old, new, _TESTS + test)
-    for rule, rows in _ROWS.items()
-    for name, file, old, new, test in rows
+MUTANTS = (
+    *(
+        one(f"objects-{name}", rule, _SERVICE + file, old, new, _TESTS + test)
+        for rule, rows in _ROWS.items()
+        for name, file, old, new, test in rows
+    ),
+    one(
+        "objects-typed-path",
+        "a path with attributes of its own is saved whole",
+        _SERVICE + "values/kinds.py",
+        "if _attributes_of(path) !=",
+        "if 0 and 0 !=",
+        _TESTS + _TYPED,
+        dies_of="StateLossError",
+    ),
 )

@@ -59,6 +59,9 @@ async def test_lists_and_ranges_are_cut_and_names_outside_are_refused(here, monk
             assert [each.key for each in await billing.list(read=read)] == OURS
             assert [each.id for each in await billing.members(read=read)] == OURS
         assert [each.name for each in await billing.locks()] == OURS
+        without_slot = commands.encode_question(commands.ConfigList(limit=2))  # as from 0.13.0
+        page = commands.decode_reply((await billing.driver.query(without_slot)).body)
+        assert [each.key for each in page.entries] == OURS[:2]
         done = await billing.txn(
             compare=[ConfigRangeCompare("secrets/", "shared/a", False)], then=[ConfigRange("c", "")]
         )
