@@ -6,6 +6,7 @@ buffer, usually through the traceback of an exception, acts like a leak.
 
 import asyncio
 import gc
+import sys
 import tracemalloc
 from contextlib import closing, contextmanager, suppress
 
@@ -35,6 +36,9 @@ LARGE = 900_000
 
 @contextmanager
 def no_buffer_in_a_cycle():
+    # A thread that ran during the collection could free its last buffer, which would count too.
+    usual_s = sys.getswitchinterval()
+    sys.setswitchinterval(60)
     gc.disable()
     tracemalloc.start()
     try:
@@ -45,6 +49,7 @@ def no_buffer_in_a_cycle():
     finally:
         tracemalloc.stop()
         gc.enable()
+        sys.setswitchinterval(usual_s)
     assert held < LARGE / 2
 
 
