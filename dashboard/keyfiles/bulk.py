@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import base64
 import difflib
-import os
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -53,6 +52,7 @@ from trex_paxos.dashboard.fmt import not_text, plural
 from trex_paxos.dashboard.importers.common import KEYS as IMPORTS_PREFIX
 from trex_paxos.dashboard.keyfiles import group_keys
 from trex_paxos.dashboard.keyfiles.formats import listed, quoted, toml_entry
+from trex_paxos.runtime.prefixes import shared_prefix
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import (
     Client,
@@ -335,11 +335,6 @@ def neighbours(planned: Iterable[Edit], prefix: str) -> list[str]:
     rests = {edit.key[len(prefix) :] for edit in planned if edit.value is None}
     names = {"".join(rest.partition("/")[:2]) for rest in rests} - {"", "/"}
     return sorted(prefix + name for name in names)
-
-
-def shared_prefix(keys: Iterable[str]) -> str:
-    """The longest common prefix of ``keys``."""
-    return os.path.commonprefix(list(keys))  # noqa: RUF071 - keys are not paths
 
 
 # --- showing the difference ---------------------------------------------------------------------

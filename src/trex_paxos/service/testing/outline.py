@@ -14,12 +14,12 @@ from collections.abc import Mapping
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from os.path import commonprefix
 from pathlib import PurePath
 from types import NoneType, SimpleNamespace
 from typing import Final, NamedTuple
 from uuid import UUID
 
+from trex_paxos.runtime.prefixes import shared_prefix
 from trex_paxos.service.values.packing import field_names
 
 SHOWN_CHARS: Final = 100
@@ -100,7 +100,7 @@ def text_of(value: object) -> str:
 
 def contrast(one: str, other: str) -> tuple[str, str]:
     """Two texts, cut down to the place where they begin to differ."""
-    start = max(0, len(commonprefix([one, other])) - SHOWN_CHARS // 2)  # noqa: RUF071 - no paths
+    start = max(0, len(shared_prefix((one, other))) - SHOWN_CHARS // 2)
     start *= max(len(one), len(other)) > SHOWN_CHARS
     return clipped(one, start), clipped(other, start)
 
