@@ -48,7 +48,6 @@ from trex_paxos.core.quorum import Majority, Tally
 from trex_paxos.core.wire.messages import AcceptedRequest, AcceptedSlot, AskOther, Era
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.runtime.aio.callbacks import allow_anyio_in_callback
-from trex_paxos.runtime.aio.time_limits import time_limit
 
 KEEP_S: Final = 55.0
 """Idle time after which a connection to an archive is closed, in seconds: just before the archive
@@ -295,7 +294,7 @@ class ReadBarrier:
                 if not self._lacks(questions, voter):
                     wakeup.clear()
                     with suppress(TimeoutError):
-                        async with time_limit(KEEP_S):
+                        async with asyncio.timeout(KEEP_S):
                             await wakeup.wait()
                     if wakeup.is_set():
                         continue

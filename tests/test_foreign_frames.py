@@ -1,8 +1,7 @@
 """Who may touch the frames or the state of another thread.
 
-In Python 3.11, reading such a frame can start the garbage collector. A finalizer then lets the
-other thread go on, and the interpreter crashes or hangs. So do without. A look that must stay
-belongs inside ``collector_paused``, and needs a test of its own.
+The other thread may go on meanwhile, which has crashed the interpreter. So do without. A look that
+must stay needs a test of its own.
 """
 
 import re
@@ -24,7 +23,7 @@ ALLOWED = {
     r"faulthandler\.enable": {"src/trex_paxos/runtime/process.py", "src/trex_paxos/agent/life.py"},
     r"\bget_objects\b|\bget_referrers\b": set(),
     "_all_threads": set(),
-    "PyEval_Set|PyThreadState_Set": {"src/trex_paxos/service/calls/watching/cutoff.py"},
+    "PyEval_Set|PyThreadState_Set": set(),
 }
 
 

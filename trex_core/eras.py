@@ -101,7 +101,7 @@ def _entered(eras: Eras, slot: int) -> Eras:
 def _changed(eras: Eras, slot: int, value: bytes) -> Eras:
     try:
         change = _decoder.decode(decode_value(value).command)
-    except (msgspec.DecodeError, ValueError, OverflowError, RecursionError):
+    except msgspec.DecodeError, ValueError, OverflowError, RecursionError:
         return eras
     if why_no_effect(eras, change):
         return eras

@@ -161,7 +161,7 @@ class Machine(Protocol):
         ...
 
 
-_APPLIED: Final = OutcomeStatus.APPLIED  # Python 3.11 looks up an enum's member slowly
+_APPLIED: Final = OutcomeStatus.APPLIED  # saves a lookup for each command
 
 
 class GuardedMachine:
@@ -218,7 +218,7 @@ class GuardedMachine:
                 failure = "TypeError"
             elif len(result) > RESULT_BYTES_MAX:
                 failure = "ResultTooLarge"
-        except (TooOld, MemoryError):
+        except TooOld, MemoryError:
             raise
         except Exception as error:  # noqa: BLE001 - whatever a user's code raises
             failure = type(error).__name__

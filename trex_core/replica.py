@@ -41,7 +41,7 @@ from trex_paxos.core.wire.messages import (
 )
 
 _M = TypeVar("_M", bound=Machine)
-_ERA: Final = Kind.ERA  # Python 3.11 looks up an enum's member slowly
+_ERA: Final = Kind.ERA  # saves a lookup for each command
 _CHUNKS: Final = "snapshot must return chunks of bytes, such as [data], and not bytes or text"
 
 

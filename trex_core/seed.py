@@ -227,7 +227,7 @@ def machine_of(snapshot: Snapshot, values: Iterable[bytes]) -> str:
     try:
         for command in commands:
             decode_command(command)
-    except (CommandError, TooOld):
+    except CommandError, TooOld:
         return OWN_MACHINE
     return METADATA
 

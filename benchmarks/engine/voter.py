@@ -271,7 +271,7 @@ async def _serve(setting: str, number: int, layout: Layout, pipe: Connection) ->
         def read_call() -> None:
             try:
                 called.put_nowait(pipe.recv())
-            except (EOFError, ConnectionError):  # the benchmark was killed
+            except EOFError, ConnectionError:  # the benchmark was killed
                 called.put_nowait(None)
 
         asyncio.get_running_loop().add_reader(pipe.fileno(), read_call)

@@ -87,7 +87,7 @@ def ask(address: str, key: str, timeout_s: float = TIMEOUT_S) -> Answer | None:
             if response.status != HTTPStatus.OK:
                 return None
             body = json.load(response)
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return None
     return Answer(body["machine"], *body["profile"].split())
 

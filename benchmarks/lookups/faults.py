@@ -68,7 +68,7 @@ class Site:
     def _is_answered(self) -> bool:
         try:
             return isinstance(lookup(self._dns, "web.service", timeout=TIMEOUT_S), list)
-        except (OSError, dns.exception.Timeout):
+        except OSError, dns.exception.Timeout:
             return False
 
     def wait_for_all_servers(self) -> None:

@@ -120,7 +120,7 @@ def _ratios(turns: Turns) -> list[str]:
     for title, what, figure, aim, other, system in RATIOS:
         if (what, system) in turns:
             trex, etcd = (
-                list(map(figure, turns[what, name], turns[other or what, name]))
+                list(map(figure, turns[what, name], turns[other or what, name], strict=False))
                 for name in (system, "etcd")
             )
             ours, theirs, ratio, text = _compared(trex, etcd)
@@ -157,7 +157,7 @@ def _jobs(turns: Turns) -> list[str]:
 
 def _spread(turns: Turns) -> list[str]:
     costs = {
-        name: list(map(_cost_us("calls"), some, some))
+        name: list(map(_cost_us("calls"), some, some, strict=False))
         for (what, name), some in turns.items()
         if what == "spread"
     }

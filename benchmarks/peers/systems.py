@@ -82,7 +82,7 @@ def within(seconds: float, ask: Callable[[], T]) -> T:
     while True:
         try:
             return ask()
-        except (OSError, LookupError):
+        except OSError, LookupError:
             if time.monotonic() > end_s:
                 raise
             time.sleep(0.1)

@@ -477,7 +477,7 @@ class Authority:
         is readable."""
         try:
             return holder_of(_read(folder / CERTIFICATE_FILE), self._cluster_id).grant
-        except (OSError, ConfigError):
+        except OSError, ConfigError:
             return None
 
     def last_grant(self, name: str, folder: Path) -> Grant | None:

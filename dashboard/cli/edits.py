@@ -188,7 +188,7 @@ def refusals(code: int) -> Iterator[None]:
     """
     try:
         yield
-    except (NoQuorum, Unavailable, OutcomeUnknown):
+    except NoQuorum, Unavailable, OutcomeUnknown:
         raise
     except (FileFaultError, ConfigError, TrexError) as error:
         end(code, str(error))

@@ -254,7 +254,7 @@ def _lines(
     if not wrap:
         return [padded(cells[0]), rule, *map(padded, cells[1:])]
     head, *body = (
-        "\n".join(map(padded, zip_longest(*map(_folded, line, widths), fillvalue="")))
+        "\n".join(map(padded, zip_longest(*map(_folded, line, widths, strict=False), fillvalue="")))
         for line in cells
     )
     return [head, rule, *body]

@@ -54,7 +54,6 @@ from trex_paxos.dashboard.tui.widgets.header import (
     verdict_picture,
 )
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
-from trex_paxos.runtime.aio.time_limits import time_limit
 
 if TYPE_CHECKING:
     from trex_paxos.partitions.tui import group_watch
@@ -213,8 +212,8 @@ class DashApp(App[None]):
         yield Static(id="small")
 
     def on_load(self) -> None:
-        """Undo Textual's choice of eager tasks. uvloop cannot create those on Python 3.13, and the
-        feed's code expects that a new task starts at the next turn of the loop."""
+        """Undo Textual's choice of eager tasks. The feed's code expects that a new task starts
+        at the next turn of the loop."""
         asyncio.get_running_loop().set_task_factory(None)
 
     def on_mount(self) -> None:
@@ -443,9 +442,9 @@ class DashApp(App[None]):
         self._leaving.set()
         if self._live is not None and self._live.is_running:
             try:
-                async with time_limit(QUIT_S):
+                async with asyncio.timeout(QUIT_S):
                     await self._live.wait()
-            except (TimeoutError, WorkerFailed, WorkerCancelled):
+            except TimeoutError, WorkerFailed, WorkerCancelled:
                 self._live.cancel()
         self.exit()
 

@@ -68,7 +68,7 @@ def _indented(text: str) -> str | None:
         return None
     try:
         indented = msgspec.json.format(text, indent=2)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return None
     return indented if len(indented) <= INDENTED_MAX else None
 

@@ -53,7 +53,7 @@ WRITE_S: Final = 1.0
 _HEAD: Final = struct.Struct(">6sH")
 _LENGTH: Final = struct.Struct(">I")
 _FRAME: Final = struct.Struct(">III")
-_Bodies: TypeAlias = Generator[tuple[int, bytes], None, None]
+_Bodies: TypeAlias = Generator[tuple[int, bytes]]
 _GZIP: Final = b"\x1f\x8b"
 
 
@@ -266,7 +266,7 @@ class Recording:
                         raise RecordingError(f"{path} is damaged: frames follow its end")
                     break
 
-    def frames(self) -> Generator[Frame, None, None]:
+    def frames(self) -> Generator[Frame]:
         """All frames, in order. Raises :class:`RecordingError` if the file changed since."""
         with closing(_bodies(self.path)) as bodies:
             next(bodies, None)

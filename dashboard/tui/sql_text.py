@@ -293,14 +293,14 @@ def _text(value: object, sql_type: str) -> str:
 def _compact(text: str) -> str:
     try:
         return msgspec.json.format(text, indent=-1)
-    except (msgspec.DecodeError, UnicodeEncodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeEncodeError, RecursionError:
         return text
 
 
 def _json(value: object) -> str:
     try:
         return msgspec.json.encode(value, enc_hook=_strange).decode()
-    except (TypeError, ValueError, OverflowError, RecursionError, UnicodeEncodeError):
+    except TypeError, ValueError, OverflowError, RecursionError, UnicodeEncodeError:
         return str(value)
 
 
@@ -425,7 +425,7 @@ def _query_of(line: bytes) -> str:
     """The query in a line of the file, without control characters; "" if the line holds none."""
     try:
         query = msgspec.json.decode(line, type=str)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return ""
     return typeable(query).strip()
 

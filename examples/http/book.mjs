@@ -1,4 +1,4 @@
-// Books rooms of examples/booking through a listener, with nothing but fetch (Node 18 or later).
+// Books rooms of examples/booking through a listener, with nothing but fetch (Node 26 or later).
 // Usage: node book.mjs URL NIGHT ROOMS
 
 import { randomUUID } from "node:crypto";

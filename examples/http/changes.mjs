@@ -1,4 +1,4 @@
-// Prints each change of the members of all rings, in plain JavaScript (Node 18 or later):
+// Prints each change of the members of all rings, in plain JavaScript (Node 26 or later):
 //
 //   node changes.mjs unix:/run/trex/http.sock
 //   node changes.mjs https://HOST:PORT CREDENTIALS

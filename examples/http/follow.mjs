@@ -1,4 +1,4 @@
-// Follows one ring and routes a key, in plain JavaScript (Node 18 or later):
+// Follows one ring and routes a key, in plain JavaScript (Node 26 or later):
 //
 //   node follow.mjs unix:/run/trex/http.sock KEY
 //   node follow.mjs http://127.0.0.1:8270 KEY "" RING

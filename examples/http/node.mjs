@@ -1,4 +1,4 @@
-// A node of a ring, in plain JavaScript (Node 18 or later):
+// A node of a ring, in plain JavaScript (Node 26 or later):
 //
 //   node node.mjs ADDRESS CREDENTIALS RING ID
 //

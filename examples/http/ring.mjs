@@ -1,4 +1,4 @@
-// Routes keys as Python's `pick` does, in plain JavaScript (Node 18 or later). The formula is in
+// Routes keys as Python's `pick` does, in plain JavaScript (Node 26 or later). The formula is in
 // docs/http.md. Tokens have 64 bits, so they are BigInts: a Number would round them.
 
 import { createHash } from "node:crypto";

@@ -1,4 +1,4 @@
-// A client of the listeners' HTTP API, in plain JavaScript (Node 18 or later). trex.d.mts has its
+// A client of the listeners' HTTP API, in plain JavaScript (Node 26 or later). trex.d.mts has its
 // types, and describes each method.
 
 import { randomUUID } from "node:crypto";

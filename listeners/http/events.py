@@ -60,7 +60,7 @@ async def events(
             yield b": the voters have not confirmed this slot yet\n\n"
         async for piece in _following(watch, stored, since if is_ours else 0, about, access):
             yield piece
-    except (ListenerStoppedError, NotReadyError):
+    except ListenerStoppedError, NotReadyError:
         pass
     except Exception as error:
         if error is not replica_of(watch.listener).failure:

@@ -101,7 +101,7 @@ def values_good(values: tuple[bytes, ...]) -> bool:
     try:
         for value in values:
             decode_value(value)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return False
     return True
 

@@ -101,7 +101,7 @@ class Port:
             for _ in range(self._batching.limit(now_s, most)):
                 # One byte more than allowed, so that an oversized datagram fails its length check.
                 datagrams.append(self.socket.recv(RECEIVED_BYTES_MAX + 1))  # noqa: PERF401 - raises
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             pass
         except OSError:
             self._counters["receive_errors"] += 1

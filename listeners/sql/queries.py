@@ -95,8 +95,8 @@ BRACKETS_MAX: Final = 64
 cubic time for them: seconds for a thousand unclosed parentheses, a minute for four thousand.
 DuckDB's binder needs a gigabyte and seconds for nested lists, and cannot be interrupted."""
 TREE_DEPTH_MAX: Final = 975
-"""Maximum number of levels of a parsed query. An operator in a chain takes three. Python 3.11
-cannot decode many more, and the limit is to be the same on every Python."""
+"""Maximum number of levels of a parsed query. An operator in a chain takes three. The limit is
+fixed, so that it does not depend on how deep a tree Python can decode."""
 DISTANCE_MAX: Final = 1_000_000
 """Largest product of the lengths, in bytes, of two texts whose distance a query computes."""
 ROWS_MAX: Final = 200_000
@@ -347,7 +347,7 @@ def _check_zones(
         copy = with_literals(sql, duckdb.tokenize(sql), params)  # parameters often prevent a plan
         ((text,),) = connection.execute(_PLAN, (copy,)).fetchall()
         plans = json.loads(text)["plans"]
-    except (KeyError, ValueError, RecursionError, duckdb.OutOfMemoryException):
+    except KeyError, ValueError, RecursionError, duckdb.OutOfMemoryException:
         plans = None
     connection.rollback()
     _check_unambiguous(plans, values)
@@ -426,7 +426,7 @@ def _check_filled(connection: duckdb.DuckDBPyConnection, sql: str, params: Param
     try:
         # This looks through views and macros, but takes no parameters.
         tables = connection.get_table_names(with_literals(sql, duckdb.tokenize(sql)))
-    except (duckdb.BinderException, duckdb.ParserException):  # as at some valid joins
+    except duckdb.BinderException, duckdb.ParserException:  # as at some valid joins
         connection.rollback()  # DuckDB 2 has aborted the transaction
         connection.execute("BEGIN TRANSACTION READ ONLY")
         connection.execute(f"EXPLAIN {sql}", params)  # a real error need not wait

@@ -310,7 +310,7 @@ class Backfill:
             return past
         try:
             past = _stored_in(self._file.read_bytes(), self._writer.machine)
-        except (OSError, SnapshotError):
+        except OSError, SnapshotError:
             return self._first
         return past if past.slot <= (self._writer.filled or 0) else self._first
 

@@ -98,7 +98,7 @@ def _locked(store: Path, request: PauseRequest) -> Iterator[BinaryIO]:
                 lock = stack.enter_context(lock_of(store).open("rb"))
                 fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
             fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB)  # DuckDB's own kind of lock
-        except (BlockingIOError, PermissionError):
+        except BlockingIOError, PermissionError:
             raise StoreError(
                 f"{store} is in use by a process that has no SQL socket there. If that is a "
                 "listener that is still starting, try again. Otherwise stop it, or have it call "

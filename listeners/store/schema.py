@@ -608,7 +608,10 @@ LEVEL_STEPS: Final = {
             ),
             *(sql for table in _NAMED_LOG for sql in (table.create, table.prepare)),
         ),
-        (*map(_with_names, LOG_TABLES, _EARLIER_LOG, _NAMED_LOG), member_events(writer="writer")),
+        (
+            *map(_with_names, LOG_TABLES, _EARLIER_LOG, _NAMED_LOG, strict=False),
+            member_events(writer="writer"),
+        ),
     ),
     NODES_LEVEL: LevelStep(
         (MEMBERS_7, PLANS),

@@ -24,7 +24,6 @@ from starlette.requests import Request
 
 from trex_paxos.listeners.writes.orders import Receipt
 from trex_paxos.listeners.writes.receipts import KEPT_S_MIN, KeyedRequest, Receipts
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.logs import log_event
@@ -116,7 +115,7 @@ class OnceOnly:
         if running is None:
             raise UnknownOutcomeError("this listener has lost track of it", READ_IT)
         with suppress(TimeoutError):
-            async with time_limit(wait_s):
+            async with asyncio.timeout(wait_s):
                 while True:
                     try:
                         return await asyncio.shield(running)

@@ -1,7 +1,7 @@
 """Look at the stacks of threads whose garbage has finalizers: python -m tests.partitions.looks N.
 
-Closing a SQLite connection lets other threads run. In Python 3.11, that crashes or deadlocks a look
-during which the collector finds such a connection.
+Closing a SQLite connection lets other threads run. That must not crash or deadlock a look during
+which the collector finds such a connection.
 """
 
 import asyncio

@@ -58,7 +58,7 @@ def call_case(chance: Random) -> tuple[int, int, bytes]:
             return seed, level, calls.encode_request(ask)
         if way == 1:
             data = msgspec.msgpack.encode(_with_other_part(loose, chance))
-    except (msgspec.DecodeError, TypeError):  # it has keys or extensions that only TRex knows
+    except msgspec.DecodeError, TypeError:  # it has keys or extensions that only TRex knows
         way = 2
     data = spoilt(data, chance, good) if way > 1 else data
     return seed, level, calls.encode_request(calls.ServiceCall("put0", 1, {"value": data}))

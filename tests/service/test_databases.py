@@ -1,7 +1,6 @@
 """A service's SQLite connection: its transactions, and what it holds beside its pages."""
 
 import sqlite3
-import sys
 import threading
 
 import pytest
@@ -13,10 +12,6 @@ from trex_paxos.service import command
 from trex_paxos.service.definition.databases import begun, ended, load_pages, settings_of, why_lost
 
 pytestmark = pytest.mark.compatibility
-
-with_autocommit = pytest.mark.skipif(
-    sys.version_info < (3, 12), reason="autocommit is new in Python 3.12"
-)
 
 
 class Bank:
@@ -67,7 +62,6 @@ def test_a_command_does_not_see_the_counters_of_the_one_before(statement):
     assert live.restored()("run", [statement]) == live("run", [statement])
 
 
-@with_autocommit
 def test_a_transaction_is_ended_with_autocommit_too():
     db = sqlite3.connect(":memory:", autocommit=True)
     db.execute("create table t (n)")
@@ -90,7 +84,6 @@ def bank_with(autocommit, level=7):
     return Local(type("Bank", (Bank,), {"__init__": init}), level)
 
 
-@with_autocommit
 @pytest.mark.parametrize("autocommit", [False, True])
 def test_with_autocommit_a_replica_that_is_restored_before_each_command_is_as_the_live_one(
     autocommit,
@@ -115,7 +108,6 @@ def test_with_autocommit_a_replica_that_is_restored_before_each_command_is_as_th
     assert other.machine.instance.db.autocommit is autocommit
 
 
-@with_autocommit
 def test_below_level_7_a_command_that_ends_the_transaction_by_sql_keeps_its_result():
     assert bank_with(False, 6).result("run", ["commit"]).name == "OperationalError"
 

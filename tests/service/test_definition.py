@@ -57,7 +57,6 @@ def test_a_class_that_cannot_work_is_refused_with_the_name_of_the_cause(words, t
         ServiceMachine(names["S"])
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="older ones evaluate annotations at once")
 def test_an_annotation_may_name_a_class_that_is_defined_further_down():
     names = {"query": query}
     exec("class S:\n  @query\n  def m(self) -> Later: ...\nLater = int", names)

@@ -171,7 +171,7 @@ def check_versions(seed):
         cls = new.module().Shop
         live, back = Local(cls, level=6), Local(cls, level=6)
         back.machine.restore(snapshot)
-    except (StateError, ServiceError):
+    except StateError, ServiceError:
         if new.edited in HARMLESS:
             raise
         return

@@ -181,7 +181,7 @@ def _command(grant: Grant, data: bytes) -> bytes:
         return data
     try:
         command = decode_command(data)
-    except (CommandError, TooOld):
+    except CommandError, TooOld:
         raise _outside(grant, "the result of an unknown command") from None
     if isinstance(command, KvTxn):
         _check_comparisons(grant, command)

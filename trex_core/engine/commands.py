@@ -66,7 +66,7 @@ BUSY_COMMANDS: Final = 3
 """This many keep a link busy, even if each is larger than the window."""
 BRIEF_TICKS: Final = 50
 """A wait of up to this length is no sign of an overload."""
-_APPLIED: Final = OutcomeStatus.APPLIED  # Python 3.11 looks up an enum's member slowly
+_APPLIED: Final = OutcomeStatus.APPLIED  # saves a lookup for each command
 _GAP: Final = OutcomeStatus.GAP
 _USED_BEFORE: Final = f"{WENT_BACK}. The log has commands of a start that it has forgotten"
 

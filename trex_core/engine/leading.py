@@ -135,8 +135,7 @@ class Leading:
                 if voter not in self._inboxes or self._inboxes[voter].session < session:
                     self._inboxes[voter] = _Inbox(session)
                 # A lower session is that of an earlier instance.
-                # Tests take both branches, but Python 3.11.2 traces a wrong line for one.
-                if self._inboxes[voter].session == session:  # pragma: no branch
+                if self._inboxes[voter].session == session:
                     self._inboxes[voter].add(message)
                     self._may_have_values = True
             case AskRead(request=request):

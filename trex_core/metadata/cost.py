@@ -60,7 +60,7 @@ def may_take_long(state: MetadataState, command: bytes) -> bool:
         return True
     try:
         decoded = decode_command(command)
-    except (CommandError, TooOld):
+    except CommandError, TooOld:
         return False
     parts: Iterable[object] = (decoded,)
     if isinstance(decoded, Txn):

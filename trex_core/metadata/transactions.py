@@ -203,7 +203,7 @@ class _Work:
                 | BytesPut(lease=lease)
                 | NodeHold(lease=lease)
             ):
-                if lease == GRANTED:  # pragma: no branch - Python 3.11.2 traces a wrong line
+                if lease == GRANTED:
                     operation = msgspec.structs.replace(operation, lease=state.slot)
             case NodeRename() | SettingsApply():
                 pass

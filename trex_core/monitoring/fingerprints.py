@@ -38,7 +38,7 @@ Comparable: TypeAlias = Callable[[bytes, bytes], bytes]
 
 _FAILED: Final = OutcomeStatus.FAILED
 _CRC_MASK: Final = (1 << 32) - 1
-"""``crc32`` ignores the higher bits of the start value, but warns of them since Python 3.15."""
+"""``crc32`` ignores the higher bits of the start value, but warns of them."""
 _HALF_BITS: Final = 31
 _HALF: Final = (1 << _HALF_BITS) - 1
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -48,7 +48,7 @@ class StateBasis(NamedTuple):
     """The terms on which the hash of one state can be compared with another."""
 
     versions: tuple[str, ...] = ()
-    """The versions that the state's bytes depend on, such as "Python 3.12".
+    """The versions that the state's bytes depend on, such as "Python 3.15".
 
     Only states with the same versions are compared.
     """

@@ -34,7 +34,7 @@ def ring_of(epochs: Sequence[int], known: Iterable[Key]) -> KeyRing | None:
     by_epoch = {key.epoch: key for key in known}
     try:
         return KeyRing(tuple(by_epoch[epoch] for epoch in epochs))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
 
 

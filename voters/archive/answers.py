@@ -29,7 +29,6 @@ from trex_paxos.core.wire.messages import (
     SnapshotRequest,
 )
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.voters.archive.chunk_cache import Chunk, Chunks
 from trex_paxos.voters.archive.downloads import Downloads
 from trex_paxos.voters.config import VoterPaths
@@ -271,7 +270,7 @@ class Archive:
                 reading = self._offers[slot] = asyncio.create_task(self._examined(slot))
                 # The read may fail after all requests have timed out. The next request tries again.
                 reading.add_done_callback(lambda done: done.cancelled() or done.exception())
-            async with time_limit(OFFER_S):
+            async with asyncio.timeout(OFFER_S):
                 # The snapshot is read once, even if more requests come or all of them time out.
                 offer = await asyncio.shield(reading)
             if offer is not None:
@@ -334,7 +333,7 @@ async def _take(cursor: Cursor, first: int, bytes_max: int) -> Chunk | None:
 
     try:
         await _read_until(cursor, enough)
-    except (DamagedError, FileNotFoundError):
+    except DamagedError, FileNotFoundError:
         if cursor.next_slot != first or not cursor.ready_slots:
             raise  # otherwise the slots read before the error are valid
     if cursor.next_slot != first:

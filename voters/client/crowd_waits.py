@@ -73,7 +73,7 @@ class OverdueLease:
         # lease still exists, but has no time left.
         try:
             left_ms = await lease_left_ms(self._driver, lease, self._driver.deadline_s)
-        except (Rejected, Unauthorized):
+        except Rejected, Unauthorized:
             # The cluster's feature level or this client's rights do not allow the question, so
             # nothing shows that the lease is kept.
             return False

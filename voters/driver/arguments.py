@@ -37,7 +37,7 @@ def check_argument(name: str, value: object, kind: object) -> None:
         as_sent(value, kind)
     except OverflowError:
         raise OverflowError(f"{name} is out of range: a number must fit in 64 bits") from None
-    except (TypeError, msgspec.ValidationError):
+    except TypeError, msgspec.ValidationError:
         wanted = kind.__name__ if isinstance(kind, type) else kind
         advice = ". Pass the lease's id, such as held.id or lock.lease" if name == "lease" else ""
         given = f"{value!r:.100}"
@@ -60,7 +60,7 @@ def check_request(request: ClientRequest) -> None:
         sent = decode_request(body)
     except OverflowError:
         raise ValueError(f"a number has more than 64 bits: {request!r:.200}") from None
-    except (TypeError, FrameError):
+    except TypeError, FrameError:
         check_fields(request)
         raise
     if len(body) > REQUEST_BODY_BYTES_MAX:

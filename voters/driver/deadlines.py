@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-from functools import cached_property
 from random import Random
 from typing import Final, NamedTuple
 
@@ -67,13 +66,9 @@ class Deadlines:
         self._due = math.inf
         self._timer: asyncio.TimerHandle | None = None
 
-    @cached_property
-    def _loop(self) -> asyncio.AbstractEventLoop:
-        return asyncio.get_running_loop()  # a system call each time, before Python 3.12
-
     def future(self, ends: float) -> asyncio.Future[None]:
         """A new future that is done at ``ends`` at the latest."""
-        future: asyncio.Future[None] = asyncio.Future(loop=self._loop)
+        future: asyncio.Future[None] = asyncio.Future()
         self.ends[future] = ends
         if ends < self._due:
             self._wake_at(ends)
@@ -87,10 +82,12 @@ class Deadlines:
         if self._timer is not None:
             self._timer.cancel()
         self._due = due
-        self._timer = self._loop.call_at(due, self._expire) if due < math.inf else None
+        self._timer = None
+        if due < math.inf:
+            self._timer = asyncio.get_running_loop().call_at(due, self._expire)
 
     def _expire(self) -> None:
-        now = max(self._due, self._loop.time())  # a timer may be a little early
+        now = max(self._due, asyncio.get_running_loop().time())  # a timer may be a little early
         for future, ends in self.ends.items():
             if ends <= now and not future.done():
                 future.set_result(None)

@@ -237,7 +237,7 @@ class VoterCatchup:
                 raise SnapshotError("its archive sent a wrong part of the snapshot")
             try:
                 await call_in_pool(download.add, chunk.data)
-            except (SnapshotError, OSError):
+            except SnapshotError, OSError:
                 self._download = None
                 raise
         self._download = None

@@ -36,7 +36,6 @@ from trex_paxos.core.access import Holder
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.wire.frames import Frame, FrameBuffer, FrameError
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.net.acceptor import GOODBYE_S, ContextSource, HandshakeLimits, TlsAcceptor
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.progress import PROGRESS_BYTES
@@ -439,7 +438,7 @@ class FrameServer:
             connection.open = False
             close_once(connection.transport)
         with suppress(TimeoutError):
-            async with time_limit(GOODBYE_S):
+            async with asyncio.timeout(GOODBYE_S):
                 while self.all_connections():
                     self.changed.clear()
                     await self.changed.wait()

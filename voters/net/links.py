@@ -24,7 +24,6 @@ from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Identity, encode_body
 from trex_paxos.core.wire.messages import RelayOpen
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.resolver import resolved
@@ -312,7 +311,7 @@ class PeerLink(asyncio.Protocol):
                     was_there = False
                     self._ended()
             with suppress(TimeoutError):
-                async with time_limit(backoff.take()):
+                async with asyncio.timeout(backoff.take()):
                     await self._poked.wait()
 
     async def _connect(self, place: Address) -> bool:
@@ -339,7 +338,7 @@ class PeerLink(asyncio.Protocol):
     async def _connect_at(self, address: Address) -> bool:
         self._refused = False
         try:
-            async with time_limit(CONNECT_S_MAX):
+            async with asyncio.timeout(CONNECT_S_MAX):
                 await asyncio.get_running_loop().create_connection(
                     lambda: self, *address, ssl=self._credentials.client
                 )
@@ -515,7 +514,7 @@ def _send_queue(transport: asyncio.Transport) -> tuple[int, int]:
         return 0, 0
     try:
         waiting, acknowledged = send_queue(sock)
-    except (OSError, ValueError):  # the socket has just closed
+    except OSError, ValueError:  # the socket has just closed
         return 0, 0
     return transport.get_write_buffer_size() + waiting, acknowledged
 
@@ -527,6 +526,6 @@ def _unanswered(transport: asyncio.Transport) -> bool:
         return False
     try:
         info: bytes = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)
-    except (OSError, ValueError):  # the socket has just closed; uvloop raises ValueError
+    except OSError, ValueError:  # the socket has just closed; uvloop raises ValueError
         return False
     return info[2] > RETRANSMITS_MAX  # tcpi_retransmits

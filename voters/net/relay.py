@@ -25,7 +25,6 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.wire.frames import Channel, Identity, encode_body, frame
 from trex_paxos.core.wire.messages import Answer, Refusal, RefusalReason, RelayOpen, RelayRequest
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.runtime.net.acceptor import CROWD_HANDSHAKE_S, GOODBYE_S, HANDSHAKE_S
 from trex_paxos.runtime.net.inner_tls import InnerTls
@@ -183,7 +182,7 @@ class Relays:
         try:
             # This includes the timeout. `_open` answers each such failure with a refusal.
             with suppress(OSError, ConfigError):
-                async with time_limit(HANDSHAKE_S):
+                async with asyncio.timeout(HANDSHAKE_S):
                     await self._clients.loop.create_connection(
                         lambda: onward,
                         *address,

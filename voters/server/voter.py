@@ -93,7 +93,6 @@ from trex_paxos.core.wire.messages import (
     Submit,
 )
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.portable import clock_ms
 from trex_paxos.voters.config import ResultsDifferError, VoterFailedError
@@ -801,7 +800,7 @@ class Voter(OwnClients):
         if holds():
             return
         seen = self._waiters.add(holds)
-        async with time_limit(deadline_s):
+        async with asyncio.timeout(deadline_s):
             await seen
 
     def _fold_all(self) -> None:
@@ -1122,7 +1121,7 @@ class Voter(OwnClients):
         self._fold_now(self._admin.handovers.start(self.state, successor, reply))
         self._turns.schedule()
         try:
-            async with time_limit(deadline_s):
+            async with asyncio.timeout(deadline_s):
                 return await answered
         except TimeoutError:
             return False

@@ -820,7 +820,7 @@ def _reader(read_file: Callable[[Path], bytes], directory: Path) -> Callable[[in
         try:
             return read_file(path)
         # These are no sign of damage, so the advice to replace the voter would be wrong.
-        except (FileNotFoundError, PermissionError):
+        except FileNotFoundError, PermissionError:
             raise
         except OSError as error:
             raise JournalError(path, f"cannot be read ({error.strerror}). {KEEP}") from error

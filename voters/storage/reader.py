@@ -156,7 +156,7 @@ class Files:
         try:
             data = self.read(number, 0, HEAD_BYTES)
             identity, header, end = read_header(data, number)
-        except (UnreadableError, FrameError):
+        except UnreadableError, FrameError:
             return None
         return Head(number, identity, header, end) if self._is_ours(identity) else None
 

@@ -613,7 +613,7 @@ def _replaced(
     for index, number in enumerate(numbers if snapshot_slot else ()):
         try:
             who, header, _ = read_header(read_head(number), number)
-        except (UnreadableError, FrameError, JournalError):
+        except UnreadableError, FrameError, JournalError:
             continue  # unless a later header replaces this segment, the survey reports it
         _check_writer(before, who, cluster_id, voter, directory / segment_name(number))
         # By `last_slot`, for the reason in `first_needed`.

@@ -320,7 +320,7 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
         )
     except DamagedListError as error:
         say(f"{error}. Certificates that were revoked elsewhere are not marked.")
-    except (TrexError, ConfigError):
+    except TrexError, ConfigError:
         say("The voters did not answer. Certificates that were revoked elsewhere are not marked.")
     try:
         return read_authority(base, cluster).revoked()

@@ -339,7 +339,7 @@ async def _ask_old(old: OldCluster) -> list[Witness]:
         driver = Driver(old.config, folder)
         await until_known(voter.host for voter in old.config.voters)
         found = await driver.statuses(OLD_S)
-    except (TrexError, ConfigError):
+    except TrexError, ConfigError:
         return []
     slots = [each.fixed for each in found.values() if not isinstance(each, Unavailable)]
     if not slots:

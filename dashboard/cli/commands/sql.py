@@ -220,6 +220,6 @@ def _nested(value: object, kind: str) -> object:
 
         try:
             return msgspec.json.decode(value)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return value  # only DuckDB accepts this JSON, such as 1000 levels of nesting
     return value.hex() if isinstance(value, bytes) else value

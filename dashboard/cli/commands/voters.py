@@ -169,7 +169,7 @@ def _change(call: Call, places: list[str] | list[str | None], gone: list[int]) -
         nonlocal done
         try:
             leader = await client.driver.find_leader(min(LEADER_S, deadline_s))
-        except (NoQuorum, Unavailable):
+        except NoQuorum, Unavailable:
             if deadline_s <= LEADER_S:
                 raise
             progress.waits("no leader was found yet. `trex status` says why")

@@ -169,7 +169,7 @@ class JobKeeper:
                 await self._end_all()
             elif not self._job.leave_background:
                 await self._stay_for_background(held)
-        except (asyncio.CancelledError, Fenced):
+        except asyncio.CancelledError, Fenced:
             self._front.report(JobEvent.NOTICE, f"{held.name!r} was lost. The command gets SIGTERM")
             await self._end_all()
             raise

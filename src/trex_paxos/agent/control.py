@@ -144,7 +144,7 @@ def ask(
             connection.settimeout(deadline_s)
             try:
                 connection.connect(str(folder / SOCKET))
-            except (FileNotFoundError, ConnectionRefusedError):
+            except FileNotFoundError, ConnectionRefusedError:
                 return None
             request = {"verb": verb, "name": name, **more, "sender_version": VERSION}
             connection.sendall(json.dumps(request).encode() + b"\n")

@@ -55,7 +55,7 @@ async def try_settings(client: Client, up: dict[str, MemberSettings], new: Setti
         async with anyio.create_task_group() as tasks:
             for name, old in up.items():
                 tasks.start_soon(try_member, name, old)
-    except ExceptionGroup as errors:  # Python 3.11.2 would wrap an error from `except*` again
+    except ExceptionGroup as errors:
         error = errors.exceptions[0]
         if not isinstance(error, TrexError):
             raise

@@ -13,7 +13,6 @@ import anyio
 
 from trex_paxos.core.machine import message_of
 from trex_paxos.engine.logs import LOG
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.logs import log_event
 
 QUEUED_MAX: Final = 256
@@ -147,7 +146,7 @@ async def send_all(network: EngineNetwork, voter: int, mailbox: Mailbox) -> None
     while True:
         data = await mailbox.get()
         try:
-            async with time_limit(SEND_S_MAX):
+            async with asyncio.timeout(SEND_S_MAX):
                 await network.send(voter, data)
             logged.clear()
             mailbox.failure = ""

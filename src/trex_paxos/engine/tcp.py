@@ -25,7 +25,6 @@ from trex_paxos.core.pacing import Doubling
 from trex_paxos.engine.connection import GREETING_S, Connection
 from trex_paxos.engine.network import Mailbox, ManagedNetwork
 from trex_paxos.engine.shared_key import certificates, contexts
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.net.acceptor import Acceptor
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.own_network import means_loopback
@@ -214,7 +213,7 @@ class TcpNetwork(ManagedNetwork):
             return (await loop.create_connection(factory, address, port))[1]
 
         try:
-            async with time_limit(GREETING_S):
+            async with asyncio.timeout(GREETING_S):
                 connection = await connect_to_any(host, connect, lambda each: each.close("unused"))
         except ConnectionRefusedError:
             return (

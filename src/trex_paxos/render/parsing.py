@@ -151,7 +151,7 @@ class _MemberJsonTree(_MemberJsonUnsafe):
     def __getitem__(self, name: Any) -> Any:  # type: ignore[override]
         try:
             part = self._parts[name]
-        except (LookupError, TypeError):
+        except LookupError, TypeError:
             return Absent(f"has no {name!r}", self._origin.refuse)
         return _MemberJsonTree(part, self._origin) if isinstance(name, slice) else part
 

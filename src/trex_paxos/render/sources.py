@@ -7,6 +7,7 @@ restart therefore never replaces a file with an older version.
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import zlib
 from collections.abc import AsyncIterator, Iterable
@@ -27,7 +28,6 @@ from trex_paxos.core.request_errors import TrexError, Unavailable
 from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.render.renderer import Renderer
 from trex_paxos.render.template import Facts
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.deliveries import Delivery, Reset, SlotChanges
 from trex_paxos.voters.client.watch.addresses import PortAddress, PortDialer
 from trex_paxos.voters.client.watch.exchange import NO_LISTENER, NotNowError, PortExchange
@@ -220,7 +220,7 @@ class PortSource:
         )
 
     async def _ask_rings(self, address: PortAddress, read: str, answer_s: float) -> RingSpecs:
-        async with time_limit(answer_s):
+        async with asyncio.timeout(answer_s):
             streams = await self._dialer.connect(address)
             with closing(PortExchange(address, streams, answer_s)) as port:
                 await port.begin(f"/v1/rings?read={read}")

@@ -135,7 +135,7 @@ class TargetFile:
         try:
             if record.is_file() and not (text := record.read_bytes()).startswith(b"#"):
                 self._write_record(text)
-        except (OSError, ValueError):  # it is damaged, or the disk is full
+        except OSError, ValueError:  # it is damaged, or the disk is full
             unwanted.append(record)
         for path in unwanted:
             with suppress(OSError):

@@ -230,7 +230,7 @@ def _parsed(name: str, file: Path, source: bytes) -> _Module:
         tree = _WithoutTexts().visit(ast.parse(source))
         code = _checksums(_parts(title, tree.body))
         portable = _checksums(_portable_parts("", tree.body))
-    except (SyntaxError, ValueError, RecursionError):  # such as a compiled module
+    except SyntaxError, ValueError, RecursionError:  # such as a compiled module
         return _Module({title: crc32(source)}, {}, [])
     return _Module(code, portable, list(dict.fromkeys(_imports(tree, package))))
 

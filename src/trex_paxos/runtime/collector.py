@@ -1,4 +1,4 @@
-"""Pauses Python's garbage collector during work that a collection would slow down or make unsafe.
+"""Pauses Python's garbage collector during work that a collection would slow down.
 
 The collector has one switch for the whole process. Pauses are therefore counted, so that one thread
 cannot turn it back on while another thread still needs it off.

@@ -53,7 +53,6 @@ from trex_paxos.core.wire.keys import Key, KeyRing
 from trex_paxos.runtime.aio.disk_calls import DiskPoll, ask_disk
 from trex_paxos.runtime.files import how_to_own, read_ahead, read_regular
 from trex_paxos.runtime.logs import log_event
-from trex_paxos.runtime.tls_chains import verified_certificates
 from trex_paxos.runtime.tls_context import new_context
 
 RENEWAL_S: Final = 5.0
@@ -178,7 +177,7 @@ class Credentials:
             certificates_of(read_regular(self.folder / self.files.certificate)[0])
         except PermissionError:
             return False
-        except (OSError, ConfigError):  # the agent may be writing the file just now
+        except OSError, ConfigError:  # the agent may be writing the file just now
             return True
         return not _has_content(self.folder / self.files.key)
 
@@ -455,7 +454,7 @@ class Credentials:
         try:
             authority = read_regular(self.folder / AUTHORITY_FILE)[0]
             return own_authorities(authority, read_regular(self.folder / self.files.certificate)[0])
-        except (OSError, ConfigError):
+        except OSError, ConfigError:
             return ()
 
     def _read_authority(self) -> None:
@@ -540,7 +539,7 @@ def etcd_hosts(
     try:
         read = x509.load_pem_x509_certificate(read_regular(folder / file)[0])
         names = read.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (OSError, ValueError, x509.ExtensionNotFound):
+    except OSError, ValueError, x509.ExtensionNotFound:
         return None
     if not any_key and not isinstance(read.public_key(), EllipticCurvePublicKey):
         return None
@@ -553,7 +552,7 @@ def other_end(session: ssl.SSLObject | ssl.SSLSocket | None, own: Credentials) -
     peer has shown no certificate, or the certificate does not belong to the cluster of ``own``."""
     if session is None or not (certificate := session.getpeercert(binary_form=True)):
         raise ConfigError("no certificate was shown")
-    if not own.has_issued(certificate, verified_certificates(session)):
+    if not own.has_issued(certificate, session.get_verified_chain()):
         raise ConfigError(TlsFault.UNTRUSTED.value)
     return holder_of(certificate, own.cluster_id)
 

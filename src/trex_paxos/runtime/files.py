@@ -62,7 +62,7 @@ def is_stream(path: Path) -> bool:
     """True if ``path`` is ``-``, a pipe or a device, and so can be read only once."""
     try:
         return is_standard(path) or stat.S_IFMT(path.stat().st_mode) not in _STORED
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False  # opening the path will report the error
 
 

@@ -29,7 +29,7 @@ def stderr_is_journal() -> bool:
     show that, because a process with a redirected output inherits the variable too."""
     try:
         stream = os.fstat(sys.stderr.fileno())
-    except (OSError, ValueError, AttributeError):  # closed, or no file
+    except OSError, ValueError, AttributeError:  # closed, or no file
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{stream.st_dev}:{stream.st_ino}"
 

@@ -335,7 +335,7 @@ def log_line(logger: logging.Logger, line: bytes, fields: Mapping[str, object]) 
         level, event = logging.getLevelNamesMapping()[entry.pop("level")], entry.pop("event")
         del entry["time"]
     # Written before the child's logging began, or by C code.
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         level, event = logging.WARNING, "process.output.written"
         entry = {"why": line.decode(errors="replace")}
     log_event(logger, level, event, {**fields, **entry})

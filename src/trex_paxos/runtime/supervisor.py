@@ -27,7 +27,6 @@ import anyio
 
 from trex_paxos.core.pacing import Doubling
 from trex_paxos.runtime.aio.forks import keep_from_children, pass_to_children
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.executable import NoInterpreterError, python_executable
 from trex_paxos.runtime.logs import LEVELS, log_event, log_line, logs_to_stderr
 
@@ -201,7 +200,7 @@ async def _end(child: asyncio.subprocess.Process, relay: asyncio.Task[None]) -> 
     assert child.stdin is not None
     child.stdin.close()
     try:
-        async with time_limit(END_S_MAX):
+        async with asyncio.timeout(END_S_MAX):
             await child.wait()
     except TimeoutError:
         with suppress(ProcessLookupError):

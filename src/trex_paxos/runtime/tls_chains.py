@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import hashlib
 import ssl
-from collections.abc import Sequence
 from typing import Any, Final, cast
 from weakref import WeakKeyDictionary
 
@@ -19,24 +18,16 @@ CHAINS_KEPT: Final = 20_480
 """Number of clients whose chains are kept for resumed sessions. OpenSSL keeps as many sessions."""
 
 
-def _verified(session: ssl.SSLObject | ssl.SSLSocket) -> Sequence[Any]:
-    """Python has a public method for this only from 3.13 on."""
-    return cast("Any", session)._sslobj.get_verified_chain() or ()  # noqa: SLF001
-
-
-def verified_certificates(session: ssl.SSLObject | ssl.SSLSocket) -> list[bytes]:
-    """The certificates of :func:`verified_chain`, as DER. This is cheaper, as it reads no dates."""
-    return [ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in _verified(session)]
-
-
 def verified_chain(session: ssl.SSLObject) -> Chain:
     """The chain that TLS has verified; empty for a resumed session."""
+    # The public method gives only DER, and parsing that for the dates needs another library.
+    verified = cast("Any", session)._sslobj.get_verified_chain() or ()  # noqa: SLF001
     return tuple(
         ChainLink(
             ssl.PEM_cert_to_DER_cert(each.public_bytes()),
             ssl.cert_time_to_seconds(each.get_info()["notAfter"]),
         )
-        for each in _verified(session)
+        for each in verified
     )
 
 

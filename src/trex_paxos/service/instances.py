@@ -143,7 +143,7 @@ def as_query(
             try:
                 return query(*args, **kwargs)
             finally:
-                have_grown = map(gt, map(len, found), sizes)
+                have_grown = map(gt, map(len, found), sizes, strict=False)
                 for grown, size in compress(zip(found, sizes, strict=True), have_grown):
                     while len(grown) > size:
                         grown.popitem()

@@ -318,7 +318,7 @@ class ServiceMachine(BaseServiceMachine):
             try:
                 is_kept = isinstance(loaded, KeptCalls)
                 instance = self._rerun(loaded) if is_kept else self._restored(loaded)
-            except (MemoryError, StateError):
+            except MemoryError, StateError:
                 raise
             except Exception as error:
                 why = f"{self.service.name} cannot load the snapshot: {error!r}"

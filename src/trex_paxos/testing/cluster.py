@@ -41,7 +41,6 @@ from trex_paxos.core.wire.messages import Kind, Value, encode_value
 from trex_paxos.dashboard.admin.cluster_init import VOTER_COUNTS, cluster_file, format_voters
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.runtime.aio.own_task import in_own_task
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
 from trex_paxos.testing.archive import ArchiveTask
 from trex_paxos.testing.certificates import make_timeless_authority
@@ -229,7 +228,7 @@ class InProcessCluster:
         command = encode_request(ServiceRaise(level))
         async with self._change(()):
             with self._waiting(f"The service has not reached level {level}"):
-                async with time_limit(self.deadline_s):
+                async with asyncio.timeout(self.deadline_s):
                     while (leader := await self._leader()).replica.service_level < level:
                         await self._propose(leader, command)
 

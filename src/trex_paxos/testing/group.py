@@ -9,7 +9,6 @@ from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, s
 from typing import Final, NamedTuple
 
 from trex_paxos.core.paxos.state import CatchupFailed, Leader
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.voters.config import VoterFailedError
 from trex_paxos.voters.server.voter import Voter
 
@@ -117,7 +116,7 @@ class VoterGroup:
     async def until(self, holds: Callable[[], bool]) -> None:
         """Wait until ``holds()``, which is called after the turns of the voters' main loops. Raises
         ``TimeoutError`` at the group's deadline, or the error of a voter that has failed."""
-        async with time_limit(self._deadline_s):
+        async with asyncio.timeout(self._deadline_s):
             while not holds():
                 if not self.running:
                     await asyncio.sleep(TURN_S)

@@ -12,7 +12,7 @@ LIST = "dashboard/admin/test_revocation_list.py::test_"
 
 _EDITS = (
     ("engine", "an engine's peer shows the certificate of a key", "src/trex_paxos/engine/connection.py", "self._tls.getpeercert(binary_form=True) not in self._trusted", "False", "engine/test_tcp_strangers.py::test_an_authority_of_the_system_admits_no_caller"),
-    ("other-end", "only the cluster's authority names a role", CREDENTIALS, "not own.has_issued(certificate, verified_certificates(session))", "False", SYSTEM + "it_names_no_role_at_a_door[peer]"),
+    ("other-end", "only the cluster's authority names a role", CREDENTIALS, "not own.has_issued(certificate, session.get_verified_chain())", "False", SYSTEM + "it_names_no_role_at_a_door[peer]"),
     ("any-chain", "the chain leads to the cluster's authority", CREDENTIALS, "any(anchor.startswith(link) for", "any(True for", SYSTEM + "each_kind_of_ca_file_admits_its_own_and_no_other[root]"),
     ("no-chain", "without a chain, the signature decides", CREDENTIALS, "return is_signed_by(shown, self.authorities)", "return not verified", SYSTEM + "without_a_chain_the_signature_decides"),
     ("watch", "only the cluster's authority names a listener", "voters/client/watch/addresses.py", ", only=held)", ")", SYSTEM + "a_watch_takes_it_for_no_listener"),

@@ -522,14 +522,6 @@ MUTANTS = (
         f"{OF_RULES}a_quick_successor_inherits_a_share_only_in_a_grace_time",
     ),
     one(
-        "partitions-1-collector-runs-during-a-look",
-        "no look at other threads crashes the process",
-        POOLS,
-        "with _look_lock, collector_paused():",
-        "with _look_lock:",
-        "partitions/test_threads.py::test_looks_at_busy_threads_do_not_crash_the_interpreter",
-    ),
-    one(
         "partitions-1-call-beside-a-left-thread",
         "after an error, the next call waits for the threads of the last one",
         RUNS,

@@ -164,7 +164,7 @@ _ROWS = (
         "room-depends-on-depth",
         "every replica has the same room on its stack",
         "definition/context.py",
-        "left.value = _ROOM",
+        "left.value = STACK_ROOM",
         "taken = 0",
         _MACHINE + "every_replica_has_the_same_room_on_its_stack",
     ),

@@ -1,4 +1,4 @@
-"""A newer Python opens what an older one wrote. `just test-other-pythons` runs this on those."""
+"""A newer Python opens what an older one wrote."""
 
 import os
 import subprocess
@@ -72,8 +72,7 @@ def test_a_file_that_was_replaced_after_the_import_is_not_believed():
 
 
 def test_a_name_of_0_3_0_that_two_pythons_give_to_different_lambdas_is_refused():
-    found, (head, whole) = functions("lambda x: x[:2]", "lambda x: x[:]")
+    found, (head, _) = functions("lambda x: x[:2]", "lambda x: x[:]")
     name_on_3_11 = "rules.<locals>.<lambda>() #f4558b03"
-    is_ambiguous = found.names_of(head)[0] == name_on_3_11
-    assert is_ambiguous == (sys.version_info >= (3, 14))
-    assert found.find(name_on_3_11, "") is (None if is_ambiguous else whole)
+    assert found.names_of(head)[0] == name_on_3_11
+    assert found.find(name_on_3_11, "") is None

@@ -71,7 +71,6 @@ SUBCLASSES = [
 ]
 
 
-@pytest.mark.filterwarnings("ignore:Pickle, copy, and deepcopy support")  # for count, on 3.12
 def test_a_subclass_keeps_its_attributes():
     values = [noted(cls(*arguments)) for cls, arguments in SUBCLASSES]
     for value, back in zip(values, back_again(values), strict=True):

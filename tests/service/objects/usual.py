@@ -163,7 +163,7 @@ def check(it):
         with each:
             each.notify_all()
             assert it.lock.locked() == (each is it.conditions[0])
-            assert sys.version_info < (3, 14) or each.locked()
+            assert each.locked()
     assert [each.acquire(False) for each in it.semaphores * 2] == [True, True, False, False]
     it.semaphores[1].release(2)
     assert it.order.get_ready() == ("b",)

@@ -304,12 +304,6 @@ class Probe:
         for number in range(EVENTS_MAX if is_long else 0):
             abs(number)
 
-    @command
-    def spin(self) -> None:
-        """Ends only when the watch has."""
-        for _ in iter(sys.getprofile, None):  # native code calls it, so there is no event
-            pass
-
 
 @pytest.mark.parametrize("call", [("depth", False), ("depth", True), ("nested",)])
 def test_a_recursion_ends_at_the_same_depth(call):
@@ -321,12 +315,7 @@ def test_a_recursion_ends_at_the_same_depth(call):
     assert sys.getprofile() is None
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 12), reason="only calls are slower")
-def test_a_long_loop_without_calls_is_not_watched_to_its_end():
-    Local(Probe)("spin")
-
-
-@pytest.mark.parametrize("part", ["use_at", "is_own", "CUTOFF"])
+@pytest.mark.parametrize("part", ["use_at", "is_own", "suppress"])
 def test_a_fault_of_the_watch_does_not_reach_the_command(monkeypatch, part):
     local = Local(Probe)
     monkeypatch.setattr(observation, part, None)

@@ -87,7 +87,7 @@ def fault_in(entry: ConfigEntry) -> Fault:
     so."""
     try:
         fault = msgspec.json.decode(entry.raw, type=Fault)
-    except (ValueError, RecursionError):  # any writer can put any text there
+    except ValueError, RecursionError:  # any writer can put any text there
         fault = Fault("somebody", "the report cannot be read")
     return msgspec.structs.replace(fault, slot=entry.slot)
 

@@ -83,7 +83,7 @@ def wait_of(view: NodeRing, member: Member) -> WaitNote | None:
     entry = _note_of(view, member, wait_key(member.id))
     try:
         return None if entry is None else msgspec.json.decode(entry.raw, type=WaitNote)
-    except (ValueError, RecursionError):  # any writer can put anything there
+    except ValueError, RecursionError:  # any writer can put anything there
         return None
 
 

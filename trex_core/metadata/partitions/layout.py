@@ -289,7 +289,7 @@ def record_of(entry: ConfigEntry | None, kind: type[R]) -> R | None:
         return None
     try:
         return msgspec.json.decode(entry.raw, type=kind)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

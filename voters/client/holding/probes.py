@@ -104,7 +104,7 @@ def _connection(address: str, port: int, timeout_s: float) -> socket.socket:
 
 
 def _tls_context() -> ssl.SSLContext:
-    """Trusts what curl trusts. ``create_default_context`` has other rules from Python 3.13 on."""
+    """Trusts what curl trusts. ``create_default_context`` has stricter rules."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.load_default_certs()

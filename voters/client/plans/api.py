@@ -384,7 +384,7 @@ class Plans:
                     return await applied(await self.finish(member))
             except NotYetError:
                 continue
-            except (NoQuorum, OutcomeUnknown):  # a leader died; what was done is not done twice
+            except NoQuorum, OutcomeUnknown:  # a leader died; what was done is not done twice
                 if anyio.current_time() >= ends:
                     raise
                 continue

@@ -43,7 +43,6 @@ from trex_paxos.runtime.credentials import (
 )
 from trex_paxos.runtime.files import read_regular, text_of
 from trex_paxos.runtime.net.tls_streams import open_plain, open_tls
-from trex_paxos.runtime.tls_chains import verified_certificates
 
 VARIABLE: Final = "TREX_VIA"
 _UNIX: Final = "unix:"
@@ -192,7 +191,7 @@ async def _handshake(
     reader, writer = await open_tls(address.host, address.port, context)
     session: ssl.SSLObject = writer.get_extra_info("ssl_object")
     shown = session.getpeercert(binary_form=True) or b""
-    if only is not None and not only.has_issued(shown, verified_certificates(session)):
+    if only is not None and not only.has_issued(shown, session.get_verified_chain()):
         writer.transport.abort()
         raise ssl.SSLCertVerificationError
     try:

@@ -4,6 +4,7 @@ timeout.
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 
 import h11
@@ -11,7 +12,6 @@ import msgspec
 
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.request_errors import Unauthorized
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.voters.client.watch.addresses import PortAddress, Streams
 
 READ_BYTES: Final = 256 << 10
@@ -42,7 +42,7 @@ def failure_in(body: bytes) -> PortFailure:
     """The error in ``body``; an empty error if the body is not a listener's error."""
     try:
         return msgspec.json.decode(body, type=PortFailure)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return PortFailure()
 
 
@@ -108,7 +108,7 @@ class PortExchange:
         request = h11.Request(method="POST" if data else "GET", target=target, headers=headers)
         parts = (request, h11.Data(data), h11.EndOfMessage())
         self._writer.write(b"".join(self._http.send(part) or b"" for part in parts))
-        async with time_limit(self.silence_s):
+        async with asyncio.timeout(self.silence_s):
             while not isinstance(event := await self._event(), h11.Response):
                 pass
         self.answer_headers = dict(event.headers)
@@ -123,7 +123,7 @@ class PortExchange:
     async def short_body(self) -> bytes:
         """Read the whole body of an answer that is expected to be short. Raises LongAnswerError
         above SHORT_BYTES_MAX, and ``TimeoutError`` after ``silence_s``."""
-        async with time_limit(self.silence_s):
+        async with asyncio.timeout(self.silence_s):
             return await self.body(SHORT_BYTES_MAX)
 
     async def body(self, bytes_max: int = TEXT_BYTES_MAX) -> bytes:
@@ -149,7 +149,7 @@ class PortExchange:
         """Read a further piece of the answer. Returns False at the end of the answer. Raises
         LongAnswerError if more than ``bytes_max`` bytes are unread, and ``TimeoutError`` after
         ``silence_s``."""
-        async with time_limit(self.silence_s):
+        async with asyncio.timeout(self.silence_s):
             event = await self._event()
         if not isinstance(event, h11.Data):
             return False

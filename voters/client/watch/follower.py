@@ -19,7 +19,6 @@ from trex_paxos.core.metadata.commands import prefix_end
 from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.request_errors import Unauthorized, Unavailable
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.credentials import TlsFault, tls_fault, tls_trouble
 from trex_paxos.runtime.deliveries import Delivery, Progress, check_kind, why_ahead
 from trex_paxos.runtime.logs import log_event
@@ -170,7 +169,7 @@ class PortFollower:
         self._began_s, self._has_news = None, False
         position, marked = self.position, -1
         self._check_reach(address)
-        async with time_limit(answer_s):
+        async with asyncio.timeout(answer_s):
             port = PortExchange(address, await self._dialer.connect(address), answer_s)
         comparison: asyncio.Task[None] | None = None
         try:
@@ -228,7 +227,7 @@ class PortFollower:
         prefix = self._question.prefix
         with suppress(OSError, NotNowError, ConfigError, Unauthorized, ValueError, RecursionError):
             self._check_reach(address)
-            async with time_limit(COMPARE_S):
+            async with asyncio.timeout(COMPARE_S):
                 streams = await self._dialer.connect(address)
                 with closing(PortExchange(address, streams, COMPARE_S)) as port:
                     is_etcd = await _is_etcd(port)

@@ -21,7 +21,6 @@ from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.sessions import Delivered
 from trex_paxos.core.wire.messages import WINDOW_BYTES_MAX, WINDOW_SLOTS_MAX, decode_values
 from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.collector import collector_paused
 from trex_paxos.voters.server.replica import Replica
 
@@ -107,7 +106,7 @@ class Applier:
         """
         self._resumed.clear()
         with suppress(TimeoutError):
-            async with time_limit(deadline_s):
+            async with asyncio.timeout(deadline_s):
                 await self._resumed.wait()
 
     def _steps_of(self, run: FixedRun) -> Iterator[_Applied | Callable[[], None]]:

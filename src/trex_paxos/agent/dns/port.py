@@ -153,7 +153,7 @@ class DnsPort:
     def _accept(self, listening: socket.socket) -> None:
         try:
             sock, asker = listening.accept()
-        except (BlockingIOError, ConnectionError):  # the asker has given up
+        except BlockingIOError, ConnectionError:  # the asker has given up
             return
         except OSError:  # no descriptor is left. The socket stays readable, so the loop would spin
             self.loop.remove_reader(listening.fileno())

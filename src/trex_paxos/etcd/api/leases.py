@@ -30,7 +30,6 @@ from trex_paxos.etcd.store import errors
 from trex_paxos.etcd.store.keyspace import READ_ONLY, Keyspace, error_of
 from trex_paxos.etcd.store.readable import is_readable
 from trex_paxos.etcd.wire import messages
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.voters.driver.driver import Driver, lease_left_ms
 
 KEEP_ALIVES_MAX: Final = 1024
@@ -150,7 +149,7 @@ class LeaseService:
         # renewed lease.
         header = self._keyspace.header()
         try:
-            async with time_limit(self._keyspace.request_s):
+            async with asyncio.timeout(self._keyspace.request_s):
                 ttls_s = await self._renewed(set(ids))
         except TimeoutError:
             raise errors.timed_out() from None

@@ -16,7 +16,6 @@ from trex_paxos.etcd.api.background import BackgroundTasks
 from trex_paxos.etcd.rpc import Code, Handlers, Proto, RpcCaller, RpcError
 from trex_paxos.etcd.store.keyspace import Keyspace
 from trex_paxos.etcd.wire.messages import HEALTH_CHECK, HealthCheckResponse
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.voters.driver.driver import grant_held_by
 
 HEALTH_S: Final = 1.0
@@ -101,7 +100,7 @@ class _Probes:
         if needs_leader and keyspace.is_stalled:
             return "the leader commits none of its proposals: `trex status` names the likely cause"
         try:
-            async with time_limit(None if keyspace.has_leader else HEALTH_S):
+            async with asyncio.timeout(None if keyspace.has_leader else HEALTH_S):
                 await (keyspace.linearizable() if needs_leader else keyspace.serializable())
                 driver = keyspace.driver
                 if needs_leader and driver and grant_held_by(driver).role in ("writer", "admin"):
@@ -110,6 +109,6 @@ class _Probes:
             return error.text
         except Unauthorized:
             return "the voters refuse the credentials with which it writes"
-        except (TrexError, TimeoutError):
+        except TrexError, TimeoutError:
             return "RAFT NO LEADER"
         return ""

@@ -16,7 +16,6 @@ from urllib.parse import urlsplit
 import msgspec
 
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.net.tls_streams import open_tls
 from trex_paxos.voters.client.watch.addresses import PortAddress
 from trex_paxos.voters.client.watch.exchange import LongAnswerError, PortExchange, failure_in
@@ -141,7 +140,7 @@ class EtcdSource:
 
     async def _connect(self) -> PortExchange:
         host, number = self._address.host, self._address.port
-        async with time_limit(self._deadline_s):
+        async with asyncio.timeout(self._deadline_s):
             if self._context is None:
                 streams = await asyncio.open_connection(host, number)
             else:
@@ -242,7 +241,7 @@ def _address_of(access: EtcdAccess) -> PortAddress:
 
 
 def _context_of(access: EtcdAccess) -> ssl.SSLContext:
-    # Not create_default_context, which from Python 3.13 on refuses certificates that etcdctl
+    # Not create_default_context, which refuses certificates that etcdctl
     # accepts.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # As etcdctl does, trust an authority that is no root.

@@ -170,7 +170,7 @@ class Keyspace:
         cannot serve etcd's API."""
         try:
             await self.listener.barrier(self.request_s)
-        except (DeadlineError, ListenerStoppedError):
+        except DeadlineError, ListenerStoppedError:
             raise errors.timed_out() from None
         self._check_not_diverged()
         return self._usable()
@@ -197,7 +197,7 @@ class Keyspace:
         if self.listener.applied < slot:
             try:
                 await self.listener.wait_applied(slot, deadline_s)
-            except (DeadlineError, ListenerStoppedError):
+            except DeadlineError, ListenerStoppedError:
                 raise errors.timed_out() from None
         return self.state
 

@@ -17,7 +17,6 @@ from weakref import WeakValueDictionary
 from trex_paxos.etcd.rpc import RpcCaller
 from trex_paxos.etcd.store.errors import timed_out
 from trex_paxos.runtime.aio.stop_iteration import call_for_future
-from trex_paxos.runtime.aio.time_limits import time_limit
 
 SLICE_ROWS: Final = 2048
 """About this many keys or events are handled in one slice: a few milliseconds."""
@@ -78,7 +77,7 @@ class Slicer:
         async with AsyncExitStack() as held:
             held.callback(work.close)
             try:
-                async with time_limit(self._wait_s):
+                async with asyncio.timeout(self._wait_s):
                     await held.enter_async_context(own)
                     await held.enter_async_context(self._places)
             except TimeoutError:

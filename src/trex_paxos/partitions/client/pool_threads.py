@@ -5,10 +5,6 @@ Cancelling a call of ``asyncio.to_thread`` ends only the wait, and the thread go
 function's partition must not be released meanwhile (W1: a partition has one owner). Python has
 no call that lists such threads. But asyncio and anyio run each call in a copy of the caller's
 context, and the stack of the thread shows that context.
-
-Reading a running thread's stack is delicate in Python 3.11. The interpreter creates the objects of
-the frames during the read, which can start the garbage collector. If a finalizer then lets that
-thread run on, the read continues in freed memory, or deadlocks. So no finalizer may run meanwhile.
 """
 
 from __future__ import annotations
@@ -28,7 +24,6 @@ import anyio
 
 from trex_paxos.partitions.client.waiting import LOG
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
-from trex_paxos.runtime.collector import collector_paused
 from trex_paxos.runtime.logs import log_event
 
 LOOK_S: Final = 0.01
@@ -43,10 +38,6 @@ caller: Final[ContextVar[object]] = ContextVar("trex_partition")
 """A task sets this variable to mark the threads that the task and its children call."""
 are_probed: Final[ContextVar[bool]] = ContextVar("trex_probes_pools", default=True)
 """A program that forks, and must not have threads, sets this variable to False."""
-_look_lock: Final = threading.Lock()
-_last_locals: list[dict[str, object]] = []
-"""A copy of what the last look has found. Reading a frame's variables again drops the values that
-were read before, and that must not finalize any."""
 
 
 async def wait_for_threads(mark: object) -> None:
@@ -57,9 +48,7 @@ async def wait_for_threads(mark: object) -> None:
 
 def marks_of_threads() -> set[int]:
     """The ``id`` of the :data:`caller` of each call that a pool is running."""
-    with _look_lock, collector_paused():
-        found = [dict(frame.f_locals) for frame in _frames_of_pools()]
-        _last_locals[:] = found
+    found = [dict(frame.f_locals) for frame in _frames_of_pools()]
     contexts = (context for names in found for context in _contexts_in(names))
     return {id(context[caller]) for context in contexts if caller in context}
 
@@ -125,8 +114,8 @@ def _contexts_in(names: dict[str, object]) -> Iterator[Context]:
     if isinstance(context := names.get("context"), Context):  # anyio's
         yield context
     item = names.get("self")
-    task = getattr(item, "task", None)  # from Python 3.14: the function and its arguments
-    call = task[0] if isinstance(task, tuple) else getattr(item, "fn", None)
+    task = getattr(item, "task", None)  # the function and its arguments
+    call = task[0] if isinstance(task, tuple) else None
     if isinstance(call, functools.partial):
         context = getattr(call.func, "__self__", None)
         if isinstance(context, Context):

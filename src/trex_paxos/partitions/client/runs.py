@@ -108,8 +108,8 @@ class Run:
             self.task.cancel()
 
     def keep_cancelling(self, after_s: float) -> None:
-        """From ``after_s`` on, cancel the function until it ends. Code can lose a cancellation, as
-        ``asyncio.wait_for`` of Python 3.11 does, and would work on beside the next owner."""
+        """From ``after_s`` on, cancel the function until it ends. Code can swallow a cancellation,
+        and would work on beside the next owner."""
 
         def cancel() -> None:
             if self.is_calling:  # otherwise the task waits for threads

@@ -1,9 +1,8 @@
 """Converts ``StopIteration`` to ``RuntimeError`` in calls whose result goes into an asyncio future.
 
-A function can raise ``StopIteration`` by accident, by calling ``next`` on an empty iterator. In
-Python 3.11 a future rejects that exception, so the waiting task never wakes. A future does accept a
-subclass of it, but ``await`` then mistakes the exception for a result. ``anyio.to_thread`` and
-``Workers.run`` are safe without this module.
+A function can raise ``StopIteration`` by accident, by calling ``next`` on an empty iterator. A
+future converts that exception itself. But it accepts a subclass, which ``await`` then mistakes for
+a result. ``anyio.to_thread`` and ``Workers.run`` are safe without this module.
 """
 
 from __future__ import annotations

@@ -18,7 +18,6 @@ from trex_paxos.core.access import NAME_CHARS_MAX, Grant
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.aio.disk_calls import ask_disk
 from trex_paxos.runtime.aio.stop_iteration import call_for_future
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.http.current import stamp_of
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.refusals import RefusalLog
@@ -92,7 +91,7 @@ class Logins:
         ended within LOGIN_S, and 503 while the file of users is unusable."""
         self._refresh()
         try:
-            async with time_limit(LOGIN_S):
+            async with asyncio.timeout(LOGIN_S):
                 token = await self._in_turn(name, password, address)
         except TimeoutError:
             why = "too many passwords are waiting to be checked, or were wrong. Try again"

@@ -32,7 +32,6 @@ from trex_paxos.core.wire.messages import (
     RelayRequest,
     StatusRequest,
 )
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.gate import Gate
@@ -65,7 +64,7 @@ async def connect_checked(
     await until_known([host])
     connect = partial(_connect_at, port=port, trust=trust, check=check)
     try:
-        async with time_limit(timeout_s):
+        async with asyncio.timeout(timeout_s):
             return await connect_to_any(host, connect, lambda opened: opened[1].transport.abort())
     except TimeoutError as error:
         raise unknown_name(host) or error from None
@@ -147,7 +146,7 @@ class CatchupLink:
         protocol = asyncio.StreamReaderProtocol(reader)
         outer = cast("asyncio.Transport", self._writer.transport)
         inner = InnerTls(outer, protocol, credentials.client, host)
-        async with time_limit(CONNECT_S):
+        async with asyncio.timeout(CONNECT_S):
             if error := await inner.greeted:
                 raise error
         holder = other_end(inner.get_extra_info("ssl_object"), credentials)
@@ -174,7 +173,7 @@ class CatchupLink:
             body = encode_body(with_version(request))
             self._writer.write(frame(self._identity, self._channel, body))
         new_bytes = 0
-        async with time_limit(timeout_s) as deadline:
+        async with asyncio.timeout(timeout_s) as deadline:
             while True:
                 data = await self._reader.read(_READ_BYTES)
                 if not data or self._aborted:

@@ -87,7 +87,7 @@ async def serve_connection(
         service.count(f"garbage.{error.reason}")
     except TimeoutError:
         service.count("too_slow")
-    except (ConnectionError, asyncio.IncompleteReadError, ssl.SSLError):
+    except ConnectionError, asyncio.IncompleteReadError, ssl.SSLError:
         service.count("broken")
     except OSError as error:
         service.io_failed(error)

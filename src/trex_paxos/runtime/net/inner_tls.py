@@ -4,8 +4,8 @@ A client that cannot reach the leader directly can ask a follower to relay its c
 client already has a TLS connection to the follower, and runs a second session with the leader
 through it.
 
-``loop.start_tls`` can nest sessions too. But before Python 3.11.8 it raises ``TypeError`` when the
-inner session fails, and it delivers data to a protocol that has no transport yet.
+``loop.start_tls`` can nest sessions too, but it delivers data to a protocol that has no transport
+yet.
 """
 
 from __future__ import annotations

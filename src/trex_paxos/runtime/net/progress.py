@@ -13,7 +13,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.portable import send_queue
 
 PROGRESS_BYTES: Final = 16 << 10
@@ -62,7 +61,7 @@ async def timeout_unless_sending(
         else:
             deadline.reschedule(loop.time())
 
-    async with time_limit(None) as deadline:
+    async with asyncio.timeout(None) as deadline:
         timer = loop.call_later(timeout_s, look)
         try:
             yield

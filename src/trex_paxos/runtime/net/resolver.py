@@ -22,7 +22,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
 
 from trex_paxos.core.addresses import is_address
-from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.net.sockets import AddressError, has_route, is_own
 
 QUICK_S: Final = 0.1
@@ -166,7 +165,7 @@ class Name:
         ended = asyncio.Event()
         with self.waking(ended), suppress(TimeoutError):
             if self.is_pending:
-                async with time_limit(None if limit_s is None else self.left_s(limit_s)):
+                async with asyncio.timeout(None if limit_s is None else self.left_s(limit_s)):
                     await ended.wait()
 
 
@@ -229,7 +228,7 @@ async def until_known(hosts: Iterable[str], spare: int = 0) -> None:
     with ExitStack() as waking, suppress(TimeoutError):
         for name in names:
             waking.enter_context(name.waking(changed))
-        async with time_limit(ends_s - time.monotonic()):
+        async with asyncio.timeout(ends_s - time.monotonic()):
             while sum(name.is_pending for name in names) > spare:
                 await changed.wait()
                 changed.clear()

@@ -47,7 +47,7 @@ async def _open_tls_at(address: str, host: str, port: int, context: ssl.SSLConte
         )
     except BaseException:
         if made:
-            writer = made.pop()  # since Python 3.13, a writer that is dropped closes gracefully
+            writer = made.pop()  # a writer that is dropped closes gracefully
             writer.transport.abort()
         raise
     return reader, made.pop()
@@ -57,7 +57,7 @@ def close_once(transport: asyncio.BaseTransport) -> None:
     """Begin to close ``transport``, unless this end or the other has begun that.
 
     At a second ``close()``, asyncio's TLS transport forgets the connection. A later ``abort()``
-    then does nothing, or raises ``AttributeError`` on Debian 12's Python 3.11.2.
+    then does nothing.
     """
     if not transport.is_closing():
         transport.close()

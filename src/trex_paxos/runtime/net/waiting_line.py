@@ -36,7 +36,7 @@ class WaitingLine:
         try:
             if self._hang_ups is not None:
                 self._hang_ups.register(sock, select.EPOLLRDHUP)
-        except (OSError, MemoryError):
+        except OSError, MemoryError:
             sock.close()
             raise
         self._sockets[sock.fileno()] = sock

@@ -101,7 +101,7 @@ def decode_origin(data: bytes) -> Origin:
     """
     try:
         return msgspec.msgpack.decode(data, type=Origin)
-    except (ValueError, RecursionError, OverflowError):
+    except ValueError, RecursionError, OverflowError:
         return Origin()
 
 

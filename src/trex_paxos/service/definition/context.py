@@ -97,7 +97,6 @@ def running(slot: int, level: int, time_ms: int) -> Iterator[None]:
 
 
 _thread: Final = threading.local()
-_ROOM: Final = STACK_ROOM + (sys.version_info < (3, 12))  # 3.11 also counts a call of C code
 _HEAD_INTS: Final = 24
 """How many C ints of a thread's state are searched.
 
@@ -117,9 +116,9 @@ def with_room(work: Callable[..., _T], *args: object) -> _T:
         left = _thread.calls_left
     except AttributeError:
         left = _thread.calls_left = _calls_left()
-    taken = left.value - _ROOM
+    taken = left.value - STACK_ROOM
     try:
-        left.value = _ROOM
+        left.value = STACK_ROOM
         return work(*args)
     finally:
         left.value += taken  # the program may have set another limit meanwhile
@@ -152,5 +151,5 @@ def _calls_left() -> c_int:
             return ctypes.c_int.from_buffer(head, at * ctypes.sizeof(ctypes.c_int))
     raise RuntimeError(
         f"TRex cannot limit the nested calls of a command in Python {sys.version}, so replicas "
-        "could differ. Run this replica with CPython 3.11 to 3.14, or upgrade TRex"
+        "could differ. Run this replica with CPython 3.15, or upgrade TRex"
     )

@@ -88,7 +88,7 @@ def _apart_from_the_loop() -> Iterator[None]:
     loop: Any = asyncio._get_running_loop()  # noqa: SLF001
     task = loop and asyncio.current_task(loop)
     hooks = sys.get_asyncgen_hooks()
-    if task:  # since Python 3.14 the task belongs to the thread, and is seen with any loop
+    if task:  # the task belongs to the thread, and is seen with any loop
         asyncio._leave_task(loop, task)  # noqa: SLF001
     asyncio._set_running_loop(_LOOP)  # noqa: SLF001
     sys.set_asyncgen_hooks(None, None)  # the loop's hooks would close an unfinished generator later

@@ -154,7 +154,7 @@ class InitialState:
         for name in self.settings:
             if getattr(second, name) is not getattr(self.instance, name):
                 getattr(second, name).close()
-        has_lost_one = list(map(lt, map(sys.getrefcount, watched), before))
+        has_lost_one = list(map(lt, map(sys.getrefcount, watched), before, strict=False))
         held.update(map(id, compress(watched, has_lost_one)))
         top_ids = set(map(id, tops.values()))
         for name, top in tops.items():

@@ -118,7 +118,7 @@ class InnerFunctions:
         try:
             tree = ast.parse(self._source)
             nodes = _nodes_by_code(tree)
-        except (SyntaxError, ValueError, RecursionError):
+        except SyntaxError, ValueError, RecursionError:
             return None, {}
         return tree, {id(it): nodes[it] for it in self._codes if it in nodes}
 

@@ -76,7 +76,7 @@ Each entry has the defining module, the module that snapshots name, and the valu
 whole module). So every release reads and writes the same names.
 """
 _ANNOTATE: Final = ".__annotate__"
-"""Since Python 3.14, ``update_wrapper`` copies this function in place of the annotations."""
+"""``update_wrapper`` copies this function in place of the annotations."""
 _AFTER_NEW_PYTHON: Final = (
     ". If only Python has changed, start once on the old Python and run `trex snapshot`"
 )

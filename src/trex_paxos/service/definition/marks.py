@@ -105,7 +105,7 @@ class Marker:
         )
         for name in (*WRAPPER_ASSIGNMENTS, "__kwdefaults__"):
             setattr(marked, name, getattr(method, name))
-        with suppress(NameError):  # since Python 3.14 they may name what is defined further down
+        with suppress(NameError):  # they may name what is defined further down
             marked.__annotations__ = method.__annotations__
         vars(marked).update(vars(method), **{MARK: mark})
         return marked

@@ -283,7 +283,7 @@ class Child(Channel):
         yield from self._starting()
         return (yield from super().receiving())
 
-    def _starting(self) -> Generator[bytes, None, None]:
+    def _starting(self) -> Generator[bytes]:
         self._pid = self._pid or (yield from super().receiving())
 
     def _watch(self, waited_s: float) -> None:

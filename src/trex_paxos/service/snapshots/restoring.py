@@ -194,7 +194,7 @@ def _read_objects(
         frees_rows = stored.is_read_once and not migrator.has_hook
         yield from before_all_time(reader.steps(frees_rows=frees_rows))
         digest = (yield from _digest_of(service, instance)) if migrator.calls else b""
-    except (MisreadError, MemoryError):
+    except MisreadError, MemoryError:
         raise
     except Exception as error:
         if migration.left:  # something still refers to what the hook has declined

@@ -32,7 +32,7 @@ def estimated_bytes(service: Service, instance: object, level: int) -> int:
     if not service.asks_for_objects:
         try:
             return size + sum(map(_of_typed, values))
-        except (TypeError, RecursionError):  # the typed form fails as well
+        except TypeError, RecursionError:  # the typed form fails as well
             if level < OBJECTS_LEVEL:
                 raise
     met = {id(instance)}

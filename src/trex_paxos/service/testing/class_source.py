@@ -17,7 +17,6 @@ from pathlib import Path
 from types import ModuleType
 from typing import Final, NamedTuple
 
-from trex_paxos.runtime.collector import collector_paused
 from trex_paxos.service import ServiceError
 
 _SCRIPT: Final = "__trex_main__"
@@ -85,15 +84,12 @@ def _running_line(module: ModuleType) -> int:
 
     All threads are searched, because a script may run the check in a thread and wait for it.
     """
-    # Python 3.11 makes frame objects here, which can start the collector. A finalizer could then
-    # let the other thread leave the frame that is being read, and Python would crash or hang.
-    with collector_paused():
-        lines = [
-            line
-            for top in sys._current_frames().values()  # noqa: SLF001 - documented
-            for frame, line in traceback.walk_stack(top)
-            if frame.f_globals is vars(module) and frame.f_code.co_name == "<module>"
-        ]
+    lines = [
+        line
+        for top in sys._current_frames().values()  # noqa: SLF001 - documented
+        for frame, line in traceback.walk_stack(top)
+        if frame.f_globals is vars(module) and frame.f_code.co_name == "<module>"
+    ]
     return max(lines, default=0)
 
 
@@ -130,7 +126,7 @@ def _executed(source: ClassSource) -> ModuleType:
             exec(code, vars(module))  # noqa: S102 - the caller's own module
         except StatementSkipped:
             has_skipped = True
-        except (Exception, SystemExit):
+        except Exception, SystemExit:
             if not has_skipped:  # else the statement may have needed the skipped one
                 raise
     return module

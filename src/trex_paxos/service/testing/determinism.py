@@ -112,12 +112,14 @@ class _Comparison:
         outs = [self._job_file.with_name(f"{variant}.out") for variant in variants]
         codes: list[int | None] = []
         with ExitStack() as stack:
-            for child in [stack.enter_context(each) for each in map(self._child, variants, outs)]:
+            for child in [
+                stack.enter_context(each) for each in map(self._child, variants, outs, strict=False)
+            ]:
                 try:
                     codes.append(child.wait(max(0.0, self._end_s - time.monotonic())))
                 except subprocess.TimeoutExpired:
                     codes.append(None)
-        return list(map(_Replayed, outs, codes))
+        return list(map(_Replayed, outs, codes, strict=False))
 
     @contextmanager
     def _child(self, variant: int, out: Path) -> Iterator[subprocess.Popen[bytes]]:

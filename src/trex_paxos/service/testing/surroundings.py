@@ -249,16 +249,15 @@ class Surroundings:
 
 
 def _has_unseen_sets(file: str | None) -> bool:
-    """True if a module may read a set without ``iter``: ``dict.fromkeys`` does, and from Python
-    3.13 on ``list`` too. Only more hash seeds show the order there.
+    """True if a module may read a set without ``iter``: ``dict.fromkeys`` and ``list`` do.
+    Only more hash seeds show the order there.
     """
     try:
         nodes = list(ast.walk(ast.parse(Path(file or "").read_bytes())))
-    except (OSError, SyntaxError, ValueError):
+    except OSError, SyntaxError, ValueError:
         return False
     names = {getattr(node, "id", getattr(node, "attr", type(node).__name__)) for node in nodes}
-    has_sets = not names.isdisjoint({"set", "frozenset", "Set", "SetComp", "FrozenSet"})
-    return has_sets and ("fromkeys" in names or sys.version_info >= (3, 13))
+    return not names.isdisjoint({"set", "frozenset", "Set", "SetComp", "FrozenSet"})
 
 
 def _replace(kind: type, name: str, value: object) -> None:

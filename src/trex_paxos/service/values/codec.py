@@ -94,7 +94,7 @@ class Codec:
             try:
                 with StepBudget(math.inf):  # the budget remembers what a union has tried
                     made = self.kind.made(value, is_json=False)
-            except (Unfaithful, msgspec.ValidationError):
+            except Unfaithful, msgspec.ValidationError:
                 raise fault from None  # the first fault has the path
             (packed,) = self.kind.pack([made], _ALONE)
         return encode_unsorted(packed)

@@ -170,12 +170,12 @@ class DequeKind(ItemsKind):
     def pack(self, column: Column, walk: Walk) -> Column:
         """Pack each deque as a map with the items and the ``maxlen``."""
         packed = super().pack(column, walk)
-        return list(map(self._shadow, packed, map(attrgetter("maxlen"), column)))
+        return list(map(self._shadow, packed, map(attrgetter("maxlen"), column), strict=False))
 
     def unpack(self, column: Column) -> Column:
         """Build the deques from decoded maps."""
         unbounded = super().unpack([each.items for each in column])
-        return list(map(deque, unbounded, map(attrgetter("maxlen"), column)))
+        return list(map(deque, unbounded, map(attrgetter("maxlen"), column), strict=False))
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
         """Convert any list, tuple, set or deque to a deque."""

@@ -33,7 +33,7 @@ def same_factory(one: Any, other: Any, selves: tuple[object, object] = (None, No
         return True
     mine, its = _ingredients(one), _ingredients(other)
     has_same_code = mine and mine[:1] == its[:1] and len(mine) == len(its)
-    if has_same_code and all(map(same, mine[1:], its[1:])):
+    if has_same_code and all(map(same, mine[1:], its[1:], strict=False)):
         return True
     if not (_is_simple(one) and _is_simple(other)):
         return False

@@ -181,9 +181,9 @@ class ObjectKind(ValueKind):
         else:  # also for arrays, which raise if an object has more than fields
             hidden = [self._hidden_at(at, value, walk) for at, value in enumerate(column)]
         if not self.is_array:
-            return list(map(self.wire, *packed, hidden))
+            return list(map(self.wire, *packed, hidden, strict=False))
         if packed:
-            return list(map(self.wire, *packed))
+            return list(map(self.wire, *packed, strict=False))
         return [self.wire() for _ in column]
 
     def unpack(self, column: Column) -> Column:
@@ -212,7 +212,7 @@ class ObjectKind(ValueKind):
         if not self.is_array:
             hidden = list(map(attrgetter("hidden"), column))
             if self._needs_more(hidden):
-                deque(map(self._add_hidden, objects, hidden), 0)
+                deque(map(self._add_hidden, objects, hidden, strict=False), 0)
         return objects
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
@@ -375,7 +375,7 @@ class ObjectKind(ValueKind):
             return None
         # A missing field reads as this kind itself, whose class no field takes.
         row = list(map(self._read, repeat(value), self._order, repeat(self)))
-        is_as_is = all(map(contains, self._as_is, map(type, row)))
+        is_as_is = all(map(contains, self._as_is, map(type, row), strict=False))
         if is_as_is and self._have_only_fields([value]):
             return self.wire(*row, self._no_others)
         return None

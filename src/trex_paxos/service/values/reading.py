@@ -135,7 +135,7 @@ class AnnotationReader:
             return self._read(annotation.__bound__ or Any)
         if isinstance(annotation, typing.NewType):
             return self._read(annotation.__supertype__)
-        if type(origin).__name__ == "TypeAliasType":  # by name: Python 3.11 lacks the class
+        if type(origin).__name__ == "TypeAliasType":  # typing's, or that of typing_extensions
             given = dict(zip(origin.__type_params__, args, strict=False))
             return self._read(_filled(origin.__value__, given))
         if origin in (Union, types.UnionType):
@@ -454,7 +454,7 @@ def _hints(cls: type, args: tuple[Any, ...]) -> dict[str, Any]:
     hints = typing.get_type_hints(cls, include_extras=True)
     variables = getattr(cls, "__parameters__", ())
     given = dict(zip(variables, args, strict=False))  # there may be no args
-    names = inspect.get_annotations(cls)  # not inherited; Python 3.14's vars() lacks them
+    names = inspect.get_annotations(cls)  # not inherited; vars() lacks them
     for name in names:
         hints[name] = _filled(hints[name], given)
 
@@ -499,11 +499,11 @@ def stable_name_of(annotation: object) -> str:
     origin, args = get_origin(annotation), get_args(annotation)
     if origin is Annotated:
         return stable_name_of(args[0])
-    if origin in (Union, types.UnionType):  # Python 3.14 writes Optional[int] as int | None
+    if origin in (Union, types.UnionType):  # Optional[int] is int | None
         return " | ".join(map(stable_name_of, args))
     if args and origin is not Literal:
         generic = name_of(annotation).partition("[")[0]
         return f"{generic}[{', '.join(map(stable_name_of, args))}]"
-    if local := local_kind(annotation):  # threading.Lock is a function before Python 3.13
+    if local := local_kind(annotation):  # as on earlier Pythons, whose Lock was a function
         return local.name
     return "..." if annotation is ... else name_of(annotation)

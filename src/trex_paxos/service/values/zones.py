@@ -90,7 +90,7 @@ def zone_of(stored: StoredZone) -> dt.tzinfo:
         if stored.sort == "ZoneInfo":
             return ZoneInfo(stored.name or "")
         pydantic_core = importlib.import_module("pydantic_core")
-    except (LookupError, OSError):
+    except LookupError, OSError:
         raise ValueError(
             f"the zone {stored.name!r} is unknown on this machine. Check its name, or install the "
             "package tzdata"

@@ -99,7 +99,7 @@ class HeaderReader:
             pairs = self._decoder.decode(block, raw=True)
         except hpack.OversizedHeaderListError:
             raise too_large(Fault.ENHANCE_YOUR_CALM) from None
-        except (hpack.HPACKError, ValueError):  # 4.3
+        except hpack.HPACKError, ValueError:  # 4.3
             raise Http2Error("headers cannot be decoded", Fault.COMPRESSION_ERROR) from None
         fields = Fields(cast("list[tuple[bytes, bytes]]", pairs))
         if is_indexed:

@@ -11,7 +11,6 @@ from types import CodeType, FrameType
 from typing import Any, Final
 
 from trex_paxos.service.calls.watching import sources
-from trex_paxos.service.calls.watching.cutoff import CUTOFF, ProfileFunction
 from trex_paxos.service.calls.watching.places import SourceUse, commands_stack, is_own, use_at
 from trex_paxos.service.calls.watching.sources import ValueSource
 from trex_paxos.service.definition.context import calls_left
@@ -61,18 +60,17 @@ class CallObservation:
         """Where a library was called that may draw from NumPy's global generator."""
         self._traced: Any = None
         """The SQLite connection that runs a statement now."""
-        self._profile: ProfileFunction | None = None
-        """Keeps the profile function alive during the watch, as ``CUTOFF.begin`` demands."""
 
     def begin(self) -> None:
         """Set this thread's profile function, to watch for clocks and randomness."""
-        self._profile = self._on_event
-        CUTOFF.begin(self._profile)
+        with suppress(Exception):  # an audit hook may refuse the call
+            sys.setprofile(self._on_event)
 
     def end(self) -> None:
         """Stop profiling, and complete :attr:`uses`, the uses of clocks and randomness found."""
-        self.is_cut = not CUTOFF.end(self._profile)
-        self._profile = None  # a cycle of references
+        self.is_cut = sys.getprofile() != self._on_event
+        if not self.is_cut:
+            sys.setprofile(None)
         self._end_trace()
         self.uses.update(use for _, use in self._unseeded.values() if use)
         if self._numpy_use and sources.numpy_position() != self._numpy_position:

@@ -38,11 +38,11 @@ REPLAY_NS: Final = 2_000_000_000
 USES_MAX: Final = 10
 """Maximum number of reported uses of clocks and randomness. Other warnings need room too."""
 
-WATCHES_MAX: Final = 6_000_000 if sys.version_info >= (3, 13) else sys.maxsize
-"""From Python 3.13 on, a process can set and remove a profile function only 8 million times. After
-that no profiler or debugger would start."""
-_GROWTH_NS: Final = 10_000 if sys.version_info >= (3, 13) else 0
-"""From Python 3.13 on, each watched call of the process makes the shortest pause this much longer.
+WATCHES_MAX: Final = 6_000_000
+"""Python lets a process set and remove a profile function only 8 million times. After that no
+profiler or debugger would start."""
+_GROWTH_NS: Final = 10_000
+"""Each watched call of the process makes the shortest pause this much longer.
 
 So WATCHES_MAX lasts for five years. After a day the pause is about a second.
 """

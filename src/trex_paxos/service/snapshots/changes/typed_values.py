@@ -113,7 +113,7 @@ class TypedMigration:
         if "[]" in form.parts:
             return _SEQUENCES[form.sort](self.plain(form.parts["[]"], each) for each in items)
         if form.sort.startswith("tuple"):
-            return tuple(map(self.plain, form.parts.values(), items))
+            return tuple(map(self.plain, form.parts.values(), items, strict=False))
         if form.sort != "array":  # the first item is a tag, which selects the class
             form = forms[f"array {decode_untyped(items.pop(0))}"]
         return self._plain_object(form, zip((step[1:] for step in form.parts), items, strict=False))
@@ -260,7 +260,7 @@ class TypedMigration:
         if type(value) not in kind.classes:
             return None
         if isinstance(kind, TupleKind) and len(value) == len(kind.parts):
-            return _array(list(map(self._encoded, kind.parts, value)))
+            return _array(list(map(self._encoded, kind.parts, value, strict=False)))
         if isinstance(kind, ItemsKind):
             items = _array([self._encoded(kind.item, each) for each in value])
             if isinstance(kind, DequeKind):

@@ -46,7 +46,7 @@ def _basis(image: bytes, _earlier_bytes: int) -> Iterator[bytes]:
         for batch in batches_in(image):
             digest.update(msgspec.msgpack.encode(batch))
             yield b""
-    except (sqlite3.Error, UnicodeError):  # a table may need a function or module of the class's
+    except sqlite3.Error, UnicodeError:  # a table may need a function or module of the class's
         yield BasisChunk([f"SQLite {sqlite3.sqlite_version}"], content=image, is_loose=True)
     else:
         yield BasisChunk(content=digest.digest())

@@ -416,7 +416,7 @@ class ObjectReader:
         """
         try:
             work()
-        except (AttributeError, KeyError, TypeError, ValueError):
+        except AttributeError, KeyError, TypeError, ValueError:
             if type(state) is tuple and all(type(each) in (dict, type(None)) for each in state):
                 state = {name: it for each in state for name, it in (each or {}).items()}
             if type(state) is not dict or shape.declared == class_info_of(type(new)).declared:

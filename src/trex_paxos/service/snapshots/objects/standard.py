@@ -114,13 +114,13 @@ def owner_of(cls: type, name: str) -> type | None:
 
 def _by_python(value: Any) -> tuple[Any, ...]:  # noqa: ANN401
     cls: Any = type(value)
-    if isinstance(value, itertools.count):  # count has no copy hooks since Python 3.14
+    if isinstance(value, itertools.count):  # count has no copy hooks
         numbers = itertools.count.__repr__(value).partition("(")[2].removesuffix(")").split(",")
         return cls, tuple(int(it) if it.strip(" -").isdigit() else float(it) for it in numbers)
     if cls is getattr(sys.modules.get("zoneinfo"), "ZoneInfo", None) and value.key:
         return cls, (value.key,)
     if isinstance(value, PurePath) and (is_pythons(cls) or _base_to_build(cls)):
-        return cls, (PurePath.__str__(value),)  # since 3.12, __reduce__ shows how a path was joined
+        return cls, (PurePath.__str__(value),)  # __reduce__ shows how a path was joined
     return _as_tuple(value.__reduce_ex__(4))
 
 

@@ -91,7 +91,7 @@ def encode_row(row: Row) -> bytes:
     """The bytes of a row, or of a list of rows."""
     try:
         return _encode(row)
-    except (OverflowError, UnicodeEncodeError):
+    except OverflowError, UnicodeEncodeError:
         return _encode(_with_extensions(row))
 
 

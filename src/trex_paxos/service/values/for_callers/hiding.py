@@ -94,7 +94,7 @@ class ResultMask:
                 items = [self._shown(kind.item, each) for each in value]
                 return sorted(items, key=encode_unsorted) if kind.is_set else items
             case TupleKind():
-                return list(map(self._shown, kind.parts, value))
+                return list(map(self._shown, kind.parts, value, strict=False))
             case DictKind():
                 keys = [self._key(kind.key, each) for each in value]
                 values = [self._shown(kind.value, each) for each in value.values()]
