@@ -58,7 +58,7 @@ test-add-ons *names:
 test-all *args:
     .venv/bin/python -m pytest -n 4 --dist worksteal {{args}}
 
-# the full run: the gate, then coverage, stories, add-ons, the lowest versions of libraries and other Pythons; or one part; or --since COMMIT
+# the full run: the gate, then coverage, stories, add-ons, the lowest versions of libraries and a fresh clone; or one part; or --since COMMIT
 full *part:
     .ci/run --full {{part}}
 
@@ -78,13 +78,9 @@ test-lowest *args:
 test-image-python:
     .venv/bin/python -m tests.pythons programs
 
-# the README's two commands in a fresh clone, on each newer Python
+# the README's two commands in a fresh clone, without the gate's pins
 test-readme:
     .venv/bin/python -m tests.pythons readme
-
-# the tests of a service's class on the image's Python and on the newest one; or the tests named
-test-other-pythons *args="tests/service/test_*.py tests/service/comparing tests/service/objects tests/service/replays tests/service/watching":
-    .venv/bin/python -m tests.pythons tests -n 2 --dist worksteal {{args}}
 
 # what must hold before anything lands (the tests apart)
 check:

@@ -7,7 +7,6 @@ import logging
 import os
 import shutil
 import signal
-import sys
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
@@ -43,10 +42,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--record-times", action="store_true", help="write the times that decide the tiers"
     )
-    group = parser.getgroup("maps")
-    group.addoption(
-        "--without-immutables", action="store_true", help="as if that package were not installed"
-    )
 
 
 def stop_timing_examples() -> None:
@@ -70,8 +65,6 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(FixtureClock())
         if not hasattr(config, "workerinput"):  # the workers of xdist report to one process
             config.pluginmanager.register(TimeRecorder())
-    if config.getoption("--without-immutables"):
-        sys.modules["immutables"] = None  # type: ignore[assignment] # an import of it then fails
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:

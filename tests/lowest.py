@@ -7,8 +7,6 @@ too. pytest loads this module there as a plugin.
 
 from __future__ import annotations
 
-import functools
-import inspect
 import os
 import subprocess
 import sys
@@ -25,15 +23,13 @@ ROOT = Path(__file__).parent.parent
 DEVELOPMENT = {
     each.name: each for each in map(Requirement, PROJECT["optional-dependencies"]["dev"])
 }
-CLICK = Requirement("click>=8.0")
-"""What the lowest typer allows."""
 TOOLS = (
     *("aetcd", "gunicorn", "h2", "httpx", "hypothesis"),
     *("pytest", "pytest-timeout", "pytest-xdist"),
 )
 """The development tools that the selection needs."""
 SELECTION = (
-    # typer, click and pyyaml
+    # typer and pyyaml
     "tests/dashboard/cli/test_cli.py",
     "tests/dashboard/cli/test_help.py",
     "tests/dashboard/keyfiles/test_formats.py",
@@ -71,9 +67,6 @@ SELECTION = (
     "tests/listeners/store/test_nodes.py",
     "tests/listeners/store/test_saving.py",
     "tests/listeners/store/test_time_travel.py",
-    # How much address space DuckDB 1.5 still holds after large queries varies from run to run.
-    "--deselect",
-    "tests/listeners/sql/test_sql.py::test_queries_that_wanted_much_leave_address_space_to_others",
 )
 PRINT_VERSIONS = """
 import sys
@@ -85,7 +78,7 @@ print(*map(version, sys.argv[1:]))
 def floors() -> dict[str, Version]:
     """The lowest allowed version of each library, by name. FastAPI is for the examples."""
     found = {}
-    for library in (*REQUIRED.values(), CLICK, DEVELOPMENT["fastapi"]):
+    for library in (*REQUIRED.values(), DEVELOPMENT["fastapi"]):
         if library.marker is None or library.marker.evaluate():
             (floor,) = (each.version for each in library.specifier if each.operator == ">=")
             found[library.name] = Version(floor)
@@ -101,24 +94,6 @@ def pytest_sessionstart() -> None:
         raise pytest.UsageError(f"These are not the lowest allowed versions: {', '.join(others)}")
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    """Accept the setting that anyio has from 4.11 on."""
-    parser.addini("anyio_mode", "tests/lowest.py marks all tests instead")
-
-
-def pytest_collection(session: pytest.Session) -> None:
-    """Let anyio run every coroutine that is a test, as ``anyio_mode = "auto"`` does."""
-    session.add_marker("anyio")
-
-
-def pytest_configure() -> None:
-    """Keep stderr apart from stdout in a command's result, as click does by itself from 8.2 on."""
-    from typer.testing import CliRunner
-
-    if "mix_stderr" in inspect.signature(CliRunner).parameters:
-        CliRunner.__init__ = functools.partialmethod(CliRunner.__init__, mix_stderr=False)
-
-
 def main(arguments: list[str]) -> int:
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # pip compiles nothing, so Python has to
     pins = [f"{name}=={version}" for name, version in floors().items()]
@@ -128,7 +103,7 @@ def main(arguments: list[str]) -> int:
         python = Path(folder) / "bin" / "python"
         subprocess.run([sys.executable, "-m", "venv", folder], check=True)
         install = python, "-m", "pip", "install", "-qq", "--no-compile"
-        subprocess.run([*install, *pins, *tools, "--editable", ROOT], check=True)
+        subprocess.run([*install, *pins, *tools, "sniffio", "--editable", ROOT], check=True)
         if not arguments:
             subprocess.run([python.with_name("trex"), "demo"], check=True)
         run = python, "-m", "pytest", "-p", "tests.lowest", "-n", "2", "--dist", "worksteal"

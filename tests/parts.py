@@ -119,7 +119,7 @@ PARTS = {
         ("partitions", "stacks"),
         ("coverage",),
     ),
-    "service": Part(("src/trex_paxos/service/*",), ("service/*",), (), ("test-other-pythons",)),
+    "service": Part(("src/trex_paxos/service/*",), ("service/*",)),
     "etcd": Part(("src/trex_paxos/etcd/*",), ("etcd/*",), (), ("coverage",)),
     "the core's tests": Part(("tests/core/*",), ("core/*",)),
     "the simulator": Part(
@@ -132,7 +132,7 @@ PARTS = {
     "the adversary": Part(("tests/adversary/*",), ("*adversary*",), ("flood",)),
     "the checker of histories": Part(("tests/linear/*",), ("*linear*",), ("linear",)),
     "the lowest libraries": Part(("tests/lowest.py",), recipes=("test-lowest",)),
-    "other Pythons": Part(("tests/pythons.py",), recipes=("test-readme", "test-other-pythons")),
+    "new environments": Part(("tests/pythons.py",), recipes=("test-readme",)),
     "the manual": Part(
         ("docs/*", "examples/*", "README.md"),
         ("e2e/docs/*", "e2e/runbooks/*", "*guide*", "*manual*", "*example*", *PAGES),

@@ -233,7 +233,7 @@ def _our_definition(module: str, name: str) -> Entry | None:
     """As ``definition``, but None for a name of Python or of a library."""
     try:
         entry = definition(module, name)
-    except (LookupError, OSError, TypeError):  # the last two: a module without source
+    except LookupError, OSError, TypeError:  # the last two: a module without source
         return None
     return entry if entry.module.startswith("trex_paxos.") else None
 
@@ -447,10 +447,10 @@ def _parameters(module: str, args: ast.arguments) -> list[str]:
 
     first = [*args.posonlyargs, *args.args]
     defaults = [None] * (len(first) - len(args.defaults)) + args.defaults
-    found = list(map(shown, first, defaults))
+    found = list(map(shown, first, defaults, strict=False))
     if args.vararg or args.kwonlyargs:
         found.append("*" + (shown(args.vararg) if args.vararg else ""))
-    found += map(shown, args.kwonlyargs, args.kw_defaults)
+    found += map(shown, args.kwonlyargs, args.kw_defaults, strict=False)
     if args.kwarg:
         found.append("**" + shown(args.kwarg))
     return [each for each in found if each not in {"self", "cls"} and not each.startswith("_")]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import subprocess
+import sys
 import tarfile
 from pathlib import Path
 
@@ -50,13 +51,17 @@ def check_out(commit: str, folder: Path) -> Path:
     if archive.returncode:
         pytest.skip(f"this clone has no commit {commit}: git fetch --unshallow")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        unpack(files, folder)
+        files.extractall(folder)
+    if commit == FIRST:  # later releases run without that library
+        install_immutables(folder)
     return folder
 
 
-def unpack(archive: tarfile.TarFile, folder: Path) -> None:
-    archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
-    archive.extractall(folder)
+def install_immutables(folder: Path) -> None:
+    """Compile that library, which has no wheels, into ``folder``. Skips the test if that fails."""
+    pip = sys.executable, "-m", "pip", "install", "--quiet", "--target", folder, "immutables"
+    if subprocess.run(pip).returncode:
+        pytest.skip("immutables cannot be installed: it needs a C compiler and a package index")
 
 
 def environment_of(checkout: Path) -> dict[str, str]:

@@ -33,7 +33,6 @@ EVERY_PART = [
     ["test-add-ons", *add_ons.NAMES],
     ["test-lowest"],
     ["test-readme"],
-    ["test-other-pythons"],
     ["soak", "short"],
 ]
 UPGRADES = ("tests/e2e/operations/test_upgrade_with_agent.py", "tests/engine/test_upgrade.py")

@@ -24,7 +24,6 @@ FULL = [
     "just test-add-ons",
     "just test-lowest",
     "just test-readme",
-    "just test-other-pythons",
 ]
 NOTES_ITS_CALL = """#!/bin/sh
 case $* in
@@ -60,7 +59,7 @@ class Checkout:
     def run(self, *command, failing="", **variables):
         (self._folder / "calls").write_text("")
         environment = os.environ | {"PATH": f"{self._bin}:{os.environ['PATH']}", "FAILING": failing}
-        environment |= {"PIP_CONSTRAINT": "", "CONFIGURED": "", "PYTHON_VERSION": "3.11.2"}
+        environment |= {"PIP_CONSTRAINT": "", "CONFIGURED": "", "PYTHON_VERSION": "3.15.1"}
         environment |= variables
         return subprocess.run(
             command, cwd=self._folder, env=environment, capture_output=True, text=True
@@ -123,7 +122,7 @@ def test_only_the_readmes_parts_and_the_install_of_one_part_are_pinned(checkout)
 
 
 def test_a_later_python_gets_no_pins(checkout):
-    assert checkout.run(".ci/run", PYTHON_VERSION="3.14.0").returncode == 0
+    assert checkout.run(".ci/run", PYTHON_VERSION="3.16.0").returncode == 0
     assert checkout.calls("constrained", "trex", "just") == GATE
 
 

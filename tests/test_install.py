@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.releases import unpack
 from trex_paxos.dashboard.cli.commands.deploy_files import MODES
 
 ROOT = Path(__file__).parent.parent
@@ -74,7 +73,7 @@ def test_a_wheel_is_whole_without_links(without_links):
 
 def test_a_source_archive_is_whole_without_links(without_links, tmp_path):
     with tarfile.open(built("sdist", without_links)) as archive:
-        unpack(archive, tmp_path / "unpacked")
+        archive.extractall(tmp_path / "unpacked")
     (unpacked,) = (tmp_path / "unpacked").iterdir()
     assert missing_in(built("wheel", unpacked)) == set()
 

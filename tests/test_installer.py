@@ -255,15 +255,6 @@ def test_a_command_finds_the_cluster_file_without_etc_environment(server):
     assert output(TREX_CONFIG="mine.toml") == "mine.toml a  b\n"
 
 
-def test_a_library_that_only_some_pythons_need_is_left_to_pip(tmp_path):
-    script = load_script()
-    with zipfile.ZipFile(tmp_path / "a.whl", "w") as wheel:
-        wheel.writestr(script.CONSTRAINTS, "# Tested\nanyio==4.1\nimmutables==0.21\n")
-        needs = 'Requires-Dist: anyio>=4\nRequires-Dist: immutables>=0.2; python_version < "3.14"'
-        wheel.writestr("a.dist-info/METADATA", needs)
-        assert script.libraries_of(wheel) == ["anyio==4.1"]
-
-
 def test_the_trial_passes_here_and_notices_a_library_that_is_imported_late(tmp_path):
     def tried():
         command = [sys.executable, "-c", load_script().IMPORT_ALL]

@@ -14,24 +14,24 @@ jobs:
   gate:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    # Debian 12 has the Python of the pins. As root, .ci/run gets the programs that tests need.
+    # The image has the Python of the pins. As root, .ci/run gets the programs that tests need.
     container:
-      image: debian:12
+      image: python:3.15-slim-bookworm
       # --init reaps the orphans of the processes that tests kill. Without --privileged, the tests
       # that create namespaces or mount file systems cannot run.
       options: --init --privileged
     steps:
       # Without git, the next step would download only the files.
-      - name: Install git and Python
+      - name: Install git
         run: |
           apt-get update -qq
-          apt-get install -qq -y --no-install-recommends bzip2 ca-certificates git python3-venv
+          apt-get install -qq -y --no-install-recommends bzip2 ca-certificates git
           git config --global --add safe.directory '*'
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # tests check out earlier releases, and are skipped without them
           persist-credentials: false
-      # The gate takes the image's Python from conda-forge, and skips that part without micromamba.
+      # The gate takes Node.js from conda-forge.
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none

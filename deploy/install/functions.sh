@@ -25,10 +25,11 @@ _run_installer() (
     [ ! -t 0 ] || { echo "The login runs commands in a terminal, which would corrupt the files." >&2; exit 1; }
     sent=$(mktemp -d) && trap "rm -rf $sent" EXIT && tar -xz --no-same-owner -C "$sent" || exit
     chmod -R a+rX "$sent/wheel"
-    if ! python3 -I -c "import ensurepip" 2> /dev/null; then
-      apt-get update && apt-get install -y python3-venv || exit
+    if ! python3.15 -I -c "import ensurepip" 2> /dev/null; then
+      echo "$(uname -n): TRex needs the command python3.15, with venv and pip. Nothing was changed. Install it, and try again." >&2
+      exit 1
     fi
-    python3 -I "$sent/install.py"' "$action" '"$sent/wheel"' "$@" < "$archive"
+    python3.15 -I "$sent/install.py"' "$action" '"$sent/wheel"' "$@" < "$archive"
 )
 
 # send HOST USER NAME: copy the cluster file and the credentials NAME, which only USER may read.

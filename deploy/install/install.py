@@ -133,7 +133,7 @@ def content_of(wheels: Path) -> set[tuple[str, int]]:
 
 def build(environment: Path, wheels: Path) -> None:
     """Fill an empty folder with ``wheels``, and with the libraries that TRex was tested with."""
-    # /usr/bin/python3.11, not python3, which Debian's next release points to another Python.
+    # Resolved, because a link may later point to another Python.
     run(Path(sys.executable).resolve(), "-m", "venv", environment)
     shutil.copytree(wheels, environment / "wheel")
     deploy = environment / "deploy"
@@ -150,13 +150,8 @@ def build(environment: Path, wheels: Path) -> None:
 
 
 def libraries_of(wheel: zipfile.ZipFile) -> list[str]:
-    """The tested libraries, as ``NAME==VERSION``, except those that only some Pythons need."""
-    (metadata,) = (name for name in wheel.namelist() if name.endswith(".dist-info/METADATA"))
-    conditional = re.findall(
-        r"^Requires-Dist: ([\w-]+).*; python_version", wheel.read(metadata).decode(), re.MULTILINE
-    )
-    pins = re.findall(r"^([\w-]+)==(\S+)", wheel.read(CONSTRAINTS).decode(), re.MULTILINE)
-    return [f"{name}=={version}" for name, version in pins if name not in conditional]
+    """The tested libraries, as ``NAME==VERSION``."""
+    return re.findall(r"^[\w-]+==\S+", wheel.read(CONSTRAINTS).decode(), re.MULTILINE)
 
 
 def trex_wheel(wheels: Path) -> Path:

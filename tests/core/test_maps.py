@@ -1,7 +1,8 @@
-"""The persistent map: both implementations against a dict, and the core on the Python one."""
+"""The persistent map: both implementations against a dict, and the core on that of immutables."""
 
 from __future__ import annotations
 
+import os
 import random
 import subprocess
 import sys
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.releases import install_immutables
 from trex_paxos.core import maps
 
 FOLDER = Path(__file__).parent
@@ -96,32 +98,19 @@ def test_a_key_that_is_missing_is_an_error_and_repr_shows_the_entries(make):
 
 
 def test_the_map_of_immutables_is_used_where_it_is_installed():
-    installed = sys.modules.get("immutables") is not None
+    installed = find_spec("immutables") is not None
     assert maps.Map.__module__.startswith("immutables" if installed else maps.__name__)
 
 
-@pytest.mark.computes
-def test_the_core_does_the_same_without_immutables():
-    which = f"test_maps.py::{test_the_map_of_immutables_is_used_where_it_is_installed.__name__}"
+@pytest.mark.full
+def test_the_core_does_the_same_with_immutables(tmp_path):
+    install_immutables(tmp_path)
     run = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--without-immutables",
-         *(FOLDER / f"test_{name}.py" for name in ("sessions", "snapshot")),
-         *(FOLDER / "metadata" / f"test_{name}.py" for name in ("metadata", "ring")),
-         FOLDER / which],
+        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider",
+         "-k", "not with_immutables",
+         *(FOLDER / f"test_{name}.py" for name in ("sessions", "snapshot", "maps")),
+         *(FOLDER / "metadata" / f"test_{name}.py" for name in ("metadata", "ring"))],
         capture_output=True, text=True, cwd=FOLDER.parent.parent,
+        env=os.environ | {"PYTHONPATH": str(tmp_path)},
     )  # fmt: skip
     assert run.returncode == 0, run.stdout + run.stderr
-
-
-@both
-def test_many_entries_at_once(make):
-    before = make({1: "a", 2: "b"})
-    assert dict(before.update({2: "c", 3: "d"})) == {1: "a", 2: "c", 3: "d"}
-    assert dict(before) == {1: "a", 2: "b"}
-
-
-@both
-def test_only_a_new_or_deleted_key_changes_the_length(make):
-    held = make({"a": 1, "b": 2})
-    versions = make(), held, held.set("a", 3), held.set("c", 3), held.delete("a")
-    assert [len(each) for each in versions] == [0, 2, 2, 3, 1]

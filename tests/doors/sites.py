@@ -190,7 +190,7 @@ class Site:
                     return await self.put(door, folder, "web/web-1/a")
                 async with self.link("client" if door == "key" else door, folder) as link:
                     return await ask(door, link)
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             return Visit(False)
 
     async def _peer(self, folder: Path) -> Visit:

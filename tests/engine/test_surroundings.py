@@ -44,7 +44,7 @@ async def test_a_voter_that_knows_only_the_marked_key_is_reached(site, monkeypat
     await passes(await site.network(3, MARKED), old)
 
 
-@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="needs Linux")
+@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="this Python lacks memfd_create")
 async def test_the_key_needs_no_writable_folder(site, monkeypatch, tmp_path):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
     await passes(await site.network(1), await site.network(2))

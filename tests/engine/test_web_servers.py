@@ -29,7 +29,7 @@ pytestmark = pytest.mark.e2e
 
 PAGE = GUIDE.with_name("engine-web.md")
 COMMANDS = {line.split()[0]: line for line in blocks("sh", PAGE)[-1].splitlines()}
-UWSGI = shutil.which("uwsgi_python3") or shutil.which("uwsgi")
+UWSGI = shutil.which("uwsgi")
 FILES = {"disk.py": "def open_storage", "wsgi.py": "start_response", "asgi.py": "FastAPI"}
 MINE = """
 ADDRESSES, KEY, ME = {{1: "127.0.0.1:{port}"}}, "ab" * 32, 1
@@ -159,7 +159,7 @@ def test_gunicorn_reloads_while_the_old_worker_has_the_storage_and_replaces_a_fa
     replaces_a_failed_worker_and_stops(server)
 
 
-@pytest.mark.skipif(not UWSGI, reason="no uwsgi: apt install uwsgi-plugin-python3")
+@pytest.mark.skipif(not UWSGI, reason="no uwsgi: pip install uwsgi")
 def test_uwsgi_reloads_and_replaces_a_failed_worker(server):
     its = subprocess.run((UWSGI, "--python-version"), capture_output=True, text=True).stdout
     if tuple(its.split(".")[:2]) != platform.python_version_tuple()[:2]:

@@ -71,7 +71,7 @@ class Site:
         return [self.cluster.credentials(name) / f for f in ("ca.pem", "node.pem", "node.key")]
 
     def command(self, name, words, port=None):
-        flags = map("--{}={}".format, ("cacert", "cert", "key"), self.files(name))
+        flags = map("--{}={}".format, ("cacert", "cert", "key"), self.files(name), strict=False)
         patience = ("--dial-timeout=60s", "--command-timeout=60s")
         endpoint = f"--endpoints=https://127.0.0.1:{port or self.port}"
         return [shutil.which("etcdctl"), endpoint, *flags, *patience, *words.split()]

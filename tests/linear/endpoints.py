@@ -218,7 +218,7 @@ class Watching:
             call = endpoint.watch()
             try:
                 await self._follow(call, draw)
-            except (grpc.aio.AioRpcError, asyncio.InvalidStateError, TimeoutError):
+            except grpc.aio.AioRpcError, asyncio.InvalidStateError, TimeoutError:
                 self.counts["watches resumed after a failure"] += 1
                 await anyio.sleep(0.05)
             finally:
@@ -303,7 +303,7 @@ async def run_etcd_trial(
     events: list[Event] = []
     async with AsyncExitStack() as stack:
         ports = stack.enter_context(closing(PortBlock())).ports
-        endpoints = list(map(partial(Endpoint, machines), NAMES, ports))
+        endpoints = list(map(partial(Endpoint, machines), NAMES, ports, strict=False))
         for endpoint in endpoints:
             stack.push_async_callback(endpoint.channel.close)
             endpoint.start()

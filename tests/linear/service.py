@@ -124,7 +124,7 @@ async def _call(load: Load, history: History, name: str, deadline_s: float) -> N
                     text = await journals.read(key)
             except OutcomeUnknown:
                 continue
-            except (Unavailable, NoQuorum):
+            except Unavailable, NoQuorum:
                 history.end(op, "not_done")
                 continue
             history.end(op, "done", read=text)

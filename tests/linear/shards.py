@@ -81,7 +81,7 @@ class ShardsTrial:
                     except OutcomeUnknown as error:
                         self.counts["resolved"] += 1
                         read = await resolve_call(accounts, error, deadline_s=WAIT_S)
-                except (Unavailable, NoQuorum):
+                except Unavailable, NoQuorum:
                     assert deadline_s < WAIT_S, "a patient caller is always served"
                     history.end(op, "not_done")
                 else:

@@ -24,6 +24,7 @@ ROOT = Path(__file__).parents[2]
 OWN = "own"
 SERVERS = ("trex1", "trex2", "trex3", "trex4", "trex5", "app1")
 PYTHON = "/usr/bin/python3"
+"""Debian's own. The machines also have the Python of the tests, as ``python3.15``."""
 PROGRAMS = ("git", "jq", "findmnt", "nsenter", "runuser", "setpriv", "unshare", "useradd")
 COMMAND_S = 1500
 
@@ -45,21 +46,19 @@ def why_not() -> str:
     return hosts.why_not()
 
 
-def wheelhouse(source: Path = ROOT) -> Path:
+def wheelhouse(source: Path = ROOT, python: str = sys.executable) -> Path:
     """A folder with the tested wheels of the dependencies of ``source``, kept for the next run."""
     project = tomllib.loads((source / "pyproject.toml").read_text())
     needed = project["project"]["dependencies"] + project["build-system"]["requires"]
     needed += re.findall(
         r"^\S+==\S+", (source / "deploy/constraints.txt").read_text(), re.MULTILINE
     )
-    python = subprocess.check_output([PYTHON, "--version"])
-    folder = (
-        ROOT / "build" / f"wheels-{hashlib.sha256(repr((python, needed)).encode()).hexdigest()[:8]}"
-    )
+    key = repr((subprocess.check_output([python, "--version"]), needed))
+    folder = ROOT / "build" / f"wheels-{hashlib.sha256(key.encode()).hexdigest()[:8]}"
     if not folder.exists():
         draft = folder.with_suffix(f".{os.getpid()}")
-        pip = [sys.executable, "-m", "pip", "--python", PYTHON]
-        if Path(sys.executable).samefile(PYTHON):
+        pip = [sys.executable, "-m", "pip", "--python", python]
+        if Path(sys.executable).samefile(python):
             pip = pip[:3]
         subprocess.run([*pip, "download", "--quiet", "--dest", draft, *needed], check=True)
         with suppress(OSError):  # another run was quicker
@@ -102,6 +101,7 @@ class Machines:
         """Fill the folder that all machines see as /run/shared."""
         shutil.copytree(Path(__file__).parent / "bin", self.shared / "bin")
         shutil.copytree(wheelhouse(), self.shared / "wheels")
+        (self.shared / "python").symlink_to(sys.base_prefix)
         (self.shared / "pids").mkdir()
         lines = [f"{address} {name}\n" for name, address in addresses.items()]
         (self.shared / "hosts").write_text("".join(lines))

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.runbooks.operating import blocks_in, section
-from tests.machines.debian import OWN, Machines, open_machines, wheelhouse, why_not
+from tests.machines.debian import OWN, PYTHON, Machines, open_machines, wheelhouse, why_not
 from tests.readme import README, blocks
 from tests.waiting import until
 
@@ -124,13 +124,13 @@ class Operator:
                 (pids / f"{host}.away").rename(pids / host)
 
     @contextmanager
-    def writing(self) -> Iterator[None]:
+    def writing(self, python: str = "python3") -> Iterator[None]:
         """Write all the time. No write may fail, and the acknowledged ones must be there."""
 
         def log() -> list[str]:
             return self.on(OWN, "cat ~/written").splitlines()
 
-        start = f"python3 -c {shlex.quote(WRITER)} < /dev/null >> ~/written 2>&1 &"
+        start = f"{python} -c {shlex.quote(WRITER)} < /dev/null >> ~/written 2>&1 &"
         self.on(OWN, f"{SETTINGS}; rm -f ~/stop-writing; : > ~/written; {start}")
         try:
             before = len(until(log, 60))
@@ -152,7 +152,7 @@ def installed(
     release: Path | None = None,
 ) -> Iterator[Operator]:
     """Paste ``steps`` into empty machines, with 3 or 5 ``voters``. ``release`` is a checkout that
-    is installed instead of this one."""
+    is installed instead of this one, on Debian's Python."""
     if reason := why_not():
         pytest.skip(reason)
     script = "\n".join(["set -e", *steps])
@@ -161,7 +161,8 @@ def installed(
     servers = (*(f"trex{number}" for number in range(1, voters + 1)), "app1", *spare)
     with open_machines(place, servers) as machines:
         if release is not None:
-            shutil.copytree(wheelhouse(release), machines.shared / "wheels", dirs_exist_ok=True)
+            wheels = wheelhouse(release, PYTHON)
+            shutil.copytree(wheels, machines.shared / "wheels", dirs_exist_ok=True)
             copy = release.rename(machines.shared / "release")
             machines.commit(copy)
             script = f"URL=file:///run/shared/release\n{script}"

@@ -105,7 +105,7 @@ def has_ended(client):
     """Also takes the next step of the client's handshake."""
     try:
         return not client.recv(1)
-    except (BlockingIOError, ssl.SSLWantReadError):
+    except BlockingIOError, ssl.SSLWantReadError:
         return False
     except OSError:
         return True

@@ -18,7 +18,7 @@ from trex_paxos.runtime.executable import NoInterpreterError, python_executable
 from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.runtime.supervisor import Supervisor
 
-UWSGI = shutil.which("uwsgi_python3") or shutil.which("uwsgi")
+UWSGI = shutil.which("uwsgi")
 SUPERVISE = """
 import asyncio, logging, pathlib, sys
 from trex_paxos.runtime.supervisor import Supervisor
@@ -96,7 +96,7 @@ async def test_a_frozen_program_logs_one_error_and_is_not_started_again(
     assert "this program is frozen" in fields_of(record)["why"]
 
 
-@pytest.mark.skipif(not UWSGI, reason="no uwsgi: apt install uwsgi-plugin-python3")
+@pytest.mark.skipif(not UWSGI, reason="no uwsgi: pip install uwsgi")
 def test_under_uwsgi_a_child_starts_and_finds_the_same_packages(tmp_path):
     its = subprocess.run((UWSGI, "--python-version"), capture_output=True, text=True).stdout
     if tuple(its.split(".")[:2]) != platform.python_version_tuple()[:2]:

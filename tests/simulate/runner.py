@@ -46,7 +46,7 @@ def play_seed(name: str, options: dict[str, object], seed: int) -> Verdict:
     known = set() if options.keys() - {"trace"} else KNOWN.get((name, seed), set())
     try:
         played = SIMULATORS[name].play(seed, **options)
-    except (Exception, pytest.skip.Exception):  # noqa: BLE001 - a skipped seed has shown nothing
+    except Exception, pytest.skip.Exception:  # noqa: BLE001 - a skipped seed has shown nothing
         played, problems = Played(), [traceback.format_exc().rstrip()]
     else:
         problems = _problems(played, known)

@@ -89,7 +89,7 @@ def served_by(port: int, timeout_s: float = 5) -> str:
             link.request("GET", "/")
             response = link.getresponse()
             return response.read().decode() if response.status == 200 else ""
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return ""
 
 

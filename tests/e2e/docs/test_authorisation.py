@@ -151,7 +151,7 @@ class Deployment:
             with closing(self.send(to, *request, **options)) as connection:
                 answer = connection.getresponse()
                 return answer.status, json.loads(answer.read() or "null")
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None
 
     def ask(self, *request, at=IDS, key="", **options):

@@ -41,7 +41,7 @@ def queued_s(pid):
     for thread in Path(f"/proc/{pid}/task").glob("*/schedstat"):
         try:
             waits.append(int(thread.read_text().split()[1]))
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue  # it has ended
     return sum(waits) / 1e9
 

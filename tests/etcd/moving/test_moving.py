@@ -441,7 +441,7 @@ def test_all_that_does_not_fit_is_listed_before_any_write(old, new, monkeypatch)
         *(repr(key)[1:] for key in own),
         "lease abc",
     ]
-    assert [*map(str.startswith, dry.out.splitlines(), listed)] == [True] * 8
+    assert [*map(str.startswith, dry.out.splitlines(), listed, strict=False)] == [True] * 8
     assert new.revision() == before and not new.leases()
 
 

@@ -16,8 +16,6 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from tests.releases import unpack
-
 pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.timeout(1800)]
 AETCD = "aetcd==1.0.0"
 PACKAGES = (
@@ -67,7 +65,7 @@ def counts(found):
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="no etcdctl: apt install etcd-client")
 def test_aetcd(installed, served, tmp_path):
     with tarfile.open(installed / "aetcd-1.0.0.tar.gz") as source:
-        unpack(source, tmp_path)
+        source.extractall(tmp_path)
     arguments = "tests/integration", "--ignore=tests/integration/test_auth.py"
     url = f"http://{served[1]}"
     found = outcomes(installed, tmp_path / "aetcd-1.0.0", *arguments, TEST_ETCD_HTTP_URL=url)

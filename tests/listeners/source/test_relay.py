@@ -428,7 +428,7 @@ async def test_strangers_and_garbage_cost_a_counter(backbone, monkeypatch):
             async with asyncio.timeout(DEADLINE_S):
                 try:
                     assert await reader.read() == b""
-                except (ConnectionError, ssl.SSLError):
+                except ConnectionError, ssl.SSLError:
                     pass
             writer.transport.abort()
 

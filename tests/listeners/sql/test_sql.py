@@ -851,7 +851,7 @@ async def test_connections_are_limited(service):
             try:
                 await query_socket_async(service.path, "SELECT 1")
                 break
-            except (SqlBusyError, SqlUnavailableError):
+            except SqlBusyError, SqlUnavailableError:
                 await anyio.lowlevel.checkpoint()
 
 

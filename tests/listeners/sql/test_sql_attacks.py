@@ -327,7 +327,7 @@ async def test_clients_that_misbehave(prey):
                     await stream.send(one + one)
                 case _:
                     pass
-        except (anyio.BrokenResourceError, anyio.ClosedResourceError):
+        except anyio.BrokenResourceError, anyio.ClosedResourceError:
             pass  # it was over the limit
     reader = await anyio.connect_unix(prey.path)
     try:
@@ -346,7 +346,7 @@ async def test_clients_that_misbehave(prey):
             try:
                 await prey.goes_on()
                 break
-            except (SqlBusyError, SqlUnavailableError):
+            except SqlBusyError, SqlUnavailableError:
                 assert prey.process.returncode is None
 
 

@@ -26,7 +26,7 @@ class Task:
 
 
 @types.coroutine
-def sleep(ms: int | None, point: object = None) -> Generator[object, None, None]:
+def sleep(ms: int | None, point: object = None) -> Generator[object]:
     """Wait for ``ms`` (None: until woken), and then for as long as ``point`` is paused."""
     yield ms, point
 
@@ -77,7 +77,7 @@ class Tasks:
     def has_mishap(self) -> bool:
         return self.chance.random() < self.mishaps
 
-    def lag(self, point: str, name: str) -> Generator[object, None, None]:
+    def lag(self, point: str, name: str) -> Generator[object]:
         """The time that the step ``point`` of the process ``name`` takes."""
         most_ms = self.chance.choice((30, 300, 3000)) if self.has_mishap() else 4
         return sleep(1 + int(most_ms * self.chance.random()), (point, name))

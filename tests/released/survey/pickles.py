@@ -56,7 +56,7 @@ def _sample(kind: type) -> Iterator[str]:
     try:
         data = pickle.dumps(value, PROTOCOL)
         copy = pickle.loads(data)
-    except (TypeError, pickle.PickleError):
+    except TypeError, pickle.PickleError:
         yield f"unpicklable {kind.__name__}"
         return
     yield f"sample {base64.b64encode(data).decode()} {json.dumps(content(copy))}"

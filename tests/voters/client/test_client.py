@@ -132,7 +132,7 @@ async def test_who_asks_with_short_deadlines_leaves_a_mute_leader(share):
             while True:
                 try:
                     assert await driver.next_sequence(1, deadline_s=share * silence_s(driver)) == 2
-                except (NoQuorum, Unavailable):
+                except NoQuorum, Unavailable:
                     continue
                 break
         assert driver.leader == 2

@@ -100,7 +100,7 @@ def test_the_tokens_of_former_members_do_not_pile_up():
 
 def test_every_ring_of_three():
     for conditions in product(CONDITIONS, repeat=3):
-        check(list(map(member, "abc", conditions)), tokens_per_weight=1)
+        check(list(map(member, "abc", conditions, strict=False)), tokens_per_weight=1)
 
 
 def test_single_tokens_are_found_among_many_stopped_ones():

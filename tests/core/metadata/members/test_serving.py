@@ -17,6 +17,6 @@ from trex_paxos.core.metadata.members.serving import serving_among
     ],
 )
 def test_suspect_members_serve_once_they_are_two_thirds(conditions, serving, ignores_health):
-    found = serving_among(map(member, "abcde", conditions))
+    found = serving_among(map(member, "abcde", conditions, strict=False))
     assert [each.id for each in found.members] == list(serving)
     assert found.ignores_health == ignores_health

@@ -1,0 +1,75 @@
+"""A site that 0.13.0's install page has built on Debian's Python moves to today's, and back."""
+
+import pytest
+
+from tests.machines.debian import OWN, PYTHON
+from tests.machines.installed import UPGRADE, installed
+from tests.readme import blocks
+from tests.releases import VERSIONS, check_out
+from tests.waiting import until
+from trex_paxos.version import VERSION
+
+pytestmark = [pytest.mark.e2e, pytest.mark.full, pytest.mark.timeout(3000)]
+UNITS = {
+    **{f"trex-voter@{number}": f"trex{number}" for number in (1, 2, 3)},
+    "trex-listener@app1": "app1",
+    "trex-agent": "app1",
+}
+START_AGENT = """mkdir /etc/trex/agent.d && cat > /etc/trex/agent.d/agent.toml <<'END' &&
+credentials = "/etc/trex/credentials/edge"
+store = "/var/lib/trex/agent"
+[members.web]
+id = "shop/web"
+ring = "shop"
+address = "127.0.0.1:8000"
+END
+systemctl enable --now trex-agent"""
+SQL = 'trex sql --read linearizable --deadline 60 "SELECT value FROM config"'
+
+
+def pid_of(operator, unit):
+    state, pid = operator.on(UNITS[unit], f"cat /run/units/{unit}.service").split()
+    assert state == "active"
+    return pid
+
+
+def check_all_run(operator, version, python):
+    assert len(operator.healthy_voters()) == 3
+    assert [row["version"] for row in operator.rows("status")] == [version] * 3
+    for unit, host in UNITS.items():
+        operator.on(host, f"[ /proc/{pid_of(operator, unit)}/exe -ef $(command -v {python}) ]")
+    operator.put("version", version)
+    assert version in operator.on("app1", SQL)
+    operator.on("app1", "systemctl start trex-backup")
+
+
+def check_a_machine_without_the_new_python_is_left_alone(operator):
+    before = pid_of(operator, "trex-listener@app1")
+    operator.on("app1", "mv /usr/local/bin/python3.15 /root")
+    operator.refused(UPGRADE, "app1: TRex needs the command python3.15")
+    operator.on("app1", "mv /root/python3.15 /usr/local/bin")
+    assert pid_of(operator, "trex-listener@app1") == before
+
+
+def test_the_site_is_upgraded_taken_back_and_upgraded_again_under_writes(tmp_path):
+    old = check_out(VERSIONS["0.13.0"], tmp_path / "release")
+    *steps, _ = blocks("sh", old / "docs" / "install.md")
+    with installed(tmp_path, 3, steps, release=old) as operator:
+        operator.do("trex cert issue --role writer --follow edge && send app1 trex edge")
+        operator.on("app1", START_AGENT)
+        (member,) = until(lambda: [r for r in operator.rows("members list") if "web" in r["id"]])
+        check_all_run(operator, "0.13.0", PYTHON)
+        # The upgrade replaces the environment, so the writer gets a copy of the old one.
+        operator.on(OWN, "cp -a ~/trex/venv ~/old-venv")
+        with operator.writing("~/old-venv/bin/python"):
+            check_a_machine_without_the_new_python_is_left_alone(operator)
+            for command, version, python in (
+                (f"{UPGRADE}install_on app1 trex-agent", VERSION, "python3.15"),
+                ("back_all && back_on app1 trex-agent", "0.13.0", PYTHON),
+                (f"{UPGRADE}install_on app1 trex-agent", VERSION, "python3.15"),
+            ):
+                operator.do(command)
+                check_all_run(operator, version, python)
+                assert member in operator.rows("members list"), "it has kept its lease"
+        shop = "runuser -u www-data -- /opt/shop/bin/python /opt/shop/shop.py"
+        assert "cart-7 is served by" in operator.on("app1", shop)
