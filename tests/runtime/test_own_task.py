@@ -143,6 +143,25 @@ async def test_a_cancelled_task_ends_the_block_and_stays_cancelled():
     assert work.ended == "at once"
 
 
+async def test_a_cancelled_block_runs_nothing_that_follows_the_yield():
+    """That is where a voter hands over, which a simulated crash must not do."""
+    steps = []
+
+    @in_own_task
+    async def opened():
+        try:
+            yield
+            steps.append("orderly end")
+        finally:
+            steps.append("clean-up")
+
+    with anyio.CancelScope() as scope:
+        async with opened():
+            scope.cancel()
+            await anyio.sleep_forever()
+    assert steps == ["clean-up"]
+
+
 async def test_what_cannot_be_opened_raises_why():
     @in_own_task
     async def broken():

@@ -230,6 +230,14 @@ MUTANTS = (
         "runtime/test_fanout.py::test_a_full_node_names_its_own_followers_before_any_that_it_has_only_heard_of",
     ),
     one(
+        "cancelled-block-ends-in-order",
+        "a cancelled block is cancelled at its yield",
+        "src/trex_paxos/runtime/aio/own_task.py",
+        "                await anyio.lowlevel.checkpoint_if_cancelled()\n",
+        "",
+        "runtime/test_own_task.py::test_a_cancelled_block_runs_nothing_that_follows_the_yield",
+    ),
+    one(
         "stop-iteration-aside",
         "a StopIteration in a thread is reported as an error of the function",
         DAEMONS,

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from tests.credentials import folder
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
 from trex_paxos.core.paxos.state import Ack, CatchupState, Config, Follower, Leader, first_state
-from trex_paxos.core.wire.messages import FLEET, Ballot, HandOver, HeartbeatAck
+from trex_paxos.core.wire.messages import FLEET, Ballot, HandOver, HeartbeatAck, Poll
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.server import voter as server
 from trex_paxos.voters.server.admin import successors as module
@@ -209,5 +209,13 @@ async def test_the_winner_after_a_crash_hands_over_to_the_voter_with_the_clients
 
     async with fleet_at_one_follower(tmp_path, monkeypatch, second_in_turn) as parts:
         here, leader, _, popular = parts
+        (winner,) = (each for each in here.running.values() if each not in (leader, popular))
+        drain = winner._transport.drain
+
+        def without_polls(count):
+            """So the voter with the clients cannot win the election, even on a busy machine."""
+            return [event for event in drain(count) if not isinstance(event.message, Poll)]
+
+        monkeypatch.setattr(winner._transport, "drain", without_polls)
         await here.crash(leader.config.voter)
         await here.until(lambda: isinstance(popular.state.role, Leader))

@@ -15,6 +15,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, Generic, NoReturn, ParamSpec, TypeVar
 
 import anyio
+import anyio.lowlevel
 
 from trex_paxos.runtime.aio.wrong_with import AsyncOnly
 
@@ -157,6 +158,8 @@ class _InOwnTask(AsyncOnly, AbstractAsyncContextManager[T], Generic[T]):
             async with manager as value:
                 opened.set_result(value)
                 await self._leave.wait()
+                # A cancelled block sets `_leave` too, and anyio lets a finished wait return.
+                await anyio.lowlevel.checkpoint_if_cancelled()
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         """Called when the task has ended. Cancels the block if that is still running."""
