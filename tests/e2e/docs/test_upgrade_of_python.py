@@ -16,13 +16,13 @@ UNITS = {
     "trex-agent": "app1",
 }
 START_AGENT = """mkdir /etc/trex/agent.d && cat > /etc/trex/agent.d/agent.toml <<'END' &&
-credentials = "/etc/trex/credentials/edge"
 store = "/var/lib/trex/agent"
 [members.web]
 id = "shop/web"
 ring = "shop"
 address = "127.0.0.1:8000"
 END
+echo TREX_CREDENTIALS=/etc/trex/credentials/edge > /etc/trex/agent.env &&
 systemctl enable --now trex-agent"""
 SQL = 'trex sql --read linearizable --deadline 60 "SELECT value FROM config"'
 
@@ -31,6 +31,10 @@ def pid_of(operator, unit):
     state, pid = operator.on(UNITS[unit], f"cat /run/units/{unit}.service").split()
     assert state == "active"
     return pid
+
+
+def leases_of_the_agent(operator):
+    return [row["lease"] for row in operator.rows("members list") if row["id"] == "shop/web"]
 
 
 def check_all_run(operator, version, python):
@@ -57,7 +61,7 @@ def test_the_site_is_upgraded_taken_back_and_upgraded_again_under_writes(tmp_pat
     with installed(tmp_path, 3, steps, release=old) as operator:
         operator.do("trex cert issue --role writer --follow edge && send app1 trex edge")
         operator.on("app1", START_AGENT)
-        (member,) = until(lambda: [r for r in operator.rows("members list") if "web" in r["id"]])
+        (lease,) = until(lambda: leases_of_the_agent(operator))
         check_all_run(operator, "0.13.0", PYTHON)
         # The upgrade replaces the environment, so the writer gets a copy of the old one.
         operator.on(OWN, "cp -a ~/trex/venv ~/old-venv")
@@ -70,6 +74,6 @@ def test_the_site_is_upgraded_taken_back_and_upgraded_again_under_writes(tmp_pat
             ):
                 operator.do(command)
                 check_all_run(operator, version, python)
-                assert member in operator.rows("members list"), "it has kept its lease"
+                assert leases_of_the_agent(operator) == [lease]
         shop = "runuser -u www-data -- /opt/shop/bin/python /opt/shop/shop.py"
         assert "cart-7 is served by" in operator.on("app1", shop)
