@@ -3,6 +3,11 @@
 
 TREX_DEPLOY=~/trex/unpacked/trex_paxos/deploy
 
+_NEEDS_PYTHON='python3.15 -I -c "import ensurepip" 2> /dev/null || {
+  echo "$(uname -n): TRex needs the command python3.15, with venv and pip. Install it, and try again." >&2
+  exit 1
+}'
+
 # install_here: install the wheel on this machine.
 install_here() {
   pip install --quiet --force-reinstall --constraint "$TREX_DEPLOY/constraints.txt" ~/trex/wheel/trex_paxos-*.whl
@@ -25,10 +30,7 @@ _run_installer() (
     [ ! -t 0 ] || { echo "The login runs commands in a terminal, which would corrupt the files." >&2; exit 1; }
     sent=$(mktemp -d) && trap "rm -rf $sent" EXIT && tar -xz --no-same-owner -C "$sent" || exit
     chmod -R a+rX "$sent/wheel"
-    if ! python3.15 -I -c "import ensurepip" 2> /dev/null; then
-      echo "$(uname -n): TRex needs the command python3.15, with venv and pip. Nothing was changed. Install it, and try again." >&2
-      exit 1
-    fi
+    '"$_NEEDS_PYTHON"'
     python3.15 -I "$sent/install.py"' "$action" '"$sent/wheel"' "$@" < "$archive"
 )
 
@@ -80,9 +82,18 @@ renew_voters() {
   done
 }
 
+# _check_pythons: without this, an upgrade could stop halfway at a machine that back_all cannot use either.
+_check_pythons() {
+  local voters machine
+  voters=$(_voters) || return
+  for machine in $voters "$APP"; do
+    ssh -o RequestTTY=no "root@${machine#*@}" "$_NEEDS_PYTHON" < /dev/null || return
+  done
+}
+
 # upgrade_all: this machine, the voters' certificates, the listener, and the voters.
 upgrade_all() {
-  install_here && renew_voters && healthy && install_on "$APP" "trex-listener@$APP" &&
+  install_here && _check_pythons && renew_voters && healthy && install_on "$APP" "trex-listener@$APP" &&
     _on_each_voter install_on && trex upgrade
 }
 

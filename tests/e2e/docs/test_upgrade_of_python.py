@@ -24,6 +24,7 @@ address = "127.0.0.1:8000"
 END
 echo TREX_CREDENTIALS=/etc/trex/credentials/edge > /etc/trex/agent.env &&
 systemctl enable --now trex-agent"""
+WITH_AGENT = f"{UPGRADE.strip()} && install_on app1 trex-agent"
 SQL = 'trex sql --read linearizable --deadline 60 "SELECT value FROM config"'
 
 
@@ -47,12 +48,13 @@ def check_all_run(operator, version, python):
     operator.on("app1", "systemctl start trex-backup")
 
 
-def check_a_machine_without_the_new_python_is_left_alone(operator):
-    before = pid_of(operator, "trex-listener@app1")
-    operator.on("app1", "mv /usr/local/bin/python3.15 /root")
-    operator.refused(UPGRADE, "app1: TRex needs the command python3.15")
-    operator.on("app1", "mv /root/python3.15 /usr/local/bin")
-    assert pid_of(operator, "trex-listener@app1") == before
+def check_one_machine_without_the_new_python_stops_the_upgrade_at_once(operator):
+    before = [pid_of(operator, unit) for unit in UNITS]
+    operator.on("trex3", "mv /usr/local/bin/python3.15 /root")
+    for command in (UPGRADE, "install_on trex3 trex-voter@3"):
+        operator.refused(command, "trex3: TRex needs the command python3.15")
+    operator.on("trex3", "mv /root/python3.15 /usr/local/bin")
+    assert [pid_of(operator, unit) for unit in UNITS] == before
 
 
 def test_the_site_is_upgraded_taken_back_and_upgraded_again_under_writes(tmp_path):
@@ -66,11 +68,11 @@ def test_the_site_is_upgraded_taken_back_and_upgraded_again_under_writes(tmp_pat
         # The upgrade replaces the environment, so the writer gets a copy of the old one.
         operator.on(OWN, "cp -a ~/trex/venv ~/old-venv")
         with operator.writing("~/old-venv/bin/python"):
-            check_a_machine_without_the_new_python_is_left_alone(operator)
+            check_one_machine_without_the_new_python_stops_the_upgrade_at_once(operator)
             for command, version, python in (
-                (f"{UPGRADE}install_on app1 trex-agent", VERSION, "python3.15"),
+                (WITH_AGENT, VERSION, "python3.15"),
                 ("back_all && back_on app1 trex-agent", "0.13.0", PYTHON),
-                (f"{UPGRADE}install_on app1 trex-agent", VERSION, "python3.15"),
+                (WITH_AGENT, VERSION, "python3.15"),
             ):
                 operator.do(command)
                 check_all_run(operator, version, python)

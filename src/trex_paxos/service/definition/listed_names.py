@@ -78,7 +78,7 @@ whole module). So every release reads and writes the same names.
 _ANNOTATE: Final = ".__annotate__"
 """``update_wrapper`` copies this function in place of the annotations."""
 _AFTER_NEW_PYTHON: Final = (
-    ". If only Python has changed, start once on the old Python and run `trex snapshot`"
+    ". If only Python has changed, start TRex 0.13.0 on the old Python and run `trex snapshot`"
 )
 
 
