@@ -13,7 +13,6 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, NoReturn, ParamSpec, TypeAlias
 
 import typer
@@ -423,31 +422,11 @@ def on_cluster(
         parameters = [each for each in own.values() if each.name not in ("client", "call")]
         parameters.insert(0 if config_first else len(parameters), _option("config", Config, None))
         parameters += shared
-        run.__signature__ = _Signature(parameters, function)  # type: ignore[attr-defined]
+        run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
         run.__annotations__ = {each.name: each.annotation for each in parameters}
         return run
 
     return decorate
-
-
-class _Signature(inspect.Signature):
-    """A signature whose annotations are objects, even where ``function`` has them as strings. typer
-    before 0.29 needs objects. The strings are evaluated only when typer asks, because only one
-    command will run.
-    """
-
-    def __init__(self, parameters: list[inspect.Parameter], function: Callable[..., Any]) -> None:
-        super().__init__(parameters)
-        self._names = inspect.unwrap(function).__globals__
-
-    @functools.cached_property
-    def parameters(self) -> MappingProxyType[str, inspect.Parameter]:
-        evaluated = dict(super().parameters)
-        for name, parameter in evaluated.items():
-            if isinstance(parameter.annotation, str):
-                annotation = eval(parameter.annotation, self._names)  # noqa: S307 - our own source
-                evaluated[name] = parameter.replace(annotation=annotation)
-        return MappingProxyType(evaluated)
 
 
 def _option(name: str, kind: object, default: object) -> inspect.Parameter:

@@ -1,6 +1,6 @@
 """Speeds up the start of ``trex`` by converting ordinary command-line values without pydantic.
 
-Newer versions of typer convert every value with pydantic, which takes longer to import than the
+Typer converts every value with pydantic, which takes longer to import than the
 rest of a command takes to run. This module converts values that are clearly valid and rejects
 nothing: every other value goes to typer, so typer still decides what is an error and writes the
 message. With a typer that converts differently, this module does nothing.

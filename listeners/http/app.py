@@ -256,7 +256,6 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
             Route("/v1/openapi.json", openapi),
         ],
         middleware=[
-            # Starlette 0.37 passes the application by name, so no argument may be positional.
             Middleware(with_age, age_at=lambda _path: own_age(listener)),
             Middleware(ending_with_server),
         ],

@@ -34,9 +34,9 @@ class Unlisted(NamedTuple):
     name: str
 
 
-def first_unlisted(tree: object, functions: frozenset[str] = FUNCTIONS) -> Unlisted | None:
+def first_unlisted(tree: object) -> Unlisted | None:
     """The first part of a parsed query that is not allowed, at any depth; None if all parts are
-    allowed. ``functions`` are the names of the allowed functions."""
+    allowed."""
     nodes = list(nodes_of(tree))
     after_from = {id(node["function"]) for node in nodes if node.get("type") == "TABLE_FUNCTION"}
     own = {each["key"].lower() for node in nodes for each in node.get("cte_map", {}).get("map", ())}
@@ -59,7 +59,7 @@ def first_unlisted(tree: object, functions: frozenset[str] = FUNCTIONS) -> Unlis
                 return Unlisted("table function", name)
         elif "function_name" in node:
             name = node["function_name"].lower()
-            if name not in functions and not name.startswith(COLLATIONS):
+            if name not in FUNCTIONS and not name.startswith(COLLATIONS):
                 return Unlisted("function", name)
             schema = (node.get("catalog") or node.get("schema", "")).lower()
             if name in DISTANCES and schema in SCHEMAS:  # a qualified name would bypass the macro
@@ -105,9 +105,8 @@ def nodes_of(tree: object) -> Iterator[dict[str, Any]]:
 
 
 def _path(table: dict[str, Any]) -> list[str]:
-    """The parts of a table's name. DuckDB 1.5 has three fields for them, later versions a list."""
-    three = (table.get(field) for field in ("catalog_name", "schema_name", "table_name"))
-    return [part.lower() for part in table.get("qualified_name", {}).get("path") or three if part]
+    """The parts of a table's name."""
+    return [part.lower() for part in table["qualified_name"]["path"] if part]
 
 
 def _is_table(path: list[str], own: set[str]) -> bool:

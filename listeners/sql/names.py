@@ -55,10 +55,6 @@ TABLE_FUNCTIONS: Final = _names("""
 """Functions after FROM: the store's macros, functions that make rows of their arguments, and
 functions that describe the catalog."""
 
-SLEEPS: Final = _names("pg_sleep sleep_ms")
-"""The FUNCTIONS that are refused with DuckDB 1, which cannot interrupt them. A sleeping query could
-occupy one of the places for queries, and keep the store from closing, for an unlimited time."""
-
 DISTANCES: Final = _names("""
     damerau_levenshtein editdist3 jaro_similarity jaro_winkler_similarity levenshtein
 """)

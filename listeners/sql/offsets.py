@@ -23,7 +23,9 @@ AMBIGUOUS_ADVICE: Final = "Give an offset such as +01, or a name such as Europe/
 
 _ZONED: Final = re.compile(r"\s*\d{4}[-/]\d\d?[-/]\d\d?[\sT]+\d\d?:[\d:.]+\s*([A-Za-z+-]\S*)\s*")
 _UTC: Final = re.compile(r"(?i)(Etc/)?(Z|Zulu|UTC|UCT|Universal|GMT|Greenwich)?[+-]?[0:]*")
-_TIMESTAMPS: Final = frozenset(("TIMESTAMP", "DATETIME", "TIMESTAMP_S", "TIMESTAMP_MS"))
+_TIMESTAMPS: Final = frozenset(
+    ("TIMESTAMP", "DATETIME", "TIMESTAMP_S", "TIMESTAMP_MS", "TIMESTAMP_NS")
+)
 
 
 def zoned_texts(nodes: object, values: Mapping[str, object]) -> list[str]:
@@ -47,12 +49,11 @@ def ambiguous_zone(tree: object, values: Mapping[str, object]) -> str | None:
     return next((zone for zone in zones if zone in AMBIGUOUS_ZONES), None)
 
 
-def cast_to_timestamp(tree: object, version: str) -> list[dict[str, Any]]:
+def cast_to_timestamp(tree: object) -> list[dict[str, Any]]:
     """The constants and parameters that a parsed query or a plan casts to a type that drops the
-    zone. ``version`` is DuckDB's: version 1 applies the zone for TIMESTAMP_NS."""
-    types = _TIMESTAMPS if version.startswith("1.") else _TIMESTAMPS | {"TIMESTAMP_NS"}
+    zone."""
     casts = (node for node in nodes_of(tree) if node.get("type") == "OPERATOR_CAST")
-    return [each for cast in casts if _type(cast) in types for each in _texts(cast)]
+    return [each for cast in casts if _type(cast) in _TIMESTAMPS for each in _texts(cast)]
 
 
 def cast_to_zoned(tree: object) -> list[dict[str, Any]]:
@@ -89,8 +90,8 @@ def _is_value(node: dict[str, Any]) -> bool:
 
 def _type(cast: dict[str, Any]) -> str:
     """The type that ``cast`` gives, or that of its items. Plans have the first field, and parsed
-    queries the second in DuckDB 1.5 and the third in later versions."""
-    kind = cast.get("return_type") or cast.get("cast_type") or cast["type_expr"]
+    queries the second."""
+    kind = cast.get("return_type") or cast["type_expr"]
     kind = (kind.get("type_info") or {}).get("child_type", kind)
     return str(kind.get("id") or kind.get("type_name")).upper()
 

@@ -69,7 +69,7 @@ from trex_paxos.listeners.sql.allowed import (
     first_unlisted,
 )
 from trex_paxos.listeners.sql.memory import _mapped_bytes
-from trex_paxos.listeners.sql.names import FUNCTIONS, SCHEMAS, SLEEPS, TABLE_FUNCTIONS, TABLES
+from trex_paxos.listeners.sql.names import FUNCTIONS, SCHEMAS, TABLE_FUNCTIONS, TABLES
 from trex_paxos.listeners.sql.offsets import (
     AMBIGUOUS_ADVICE,
     ambiguous_zone,
@@ -302,7 +302,6 @@ def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> object:
     """Parse ``sql``. Raises :class:`SqlError` unless it is one SELECT that uses only what is
     allowed. No part of the query is evaluated. (``extract_statements`` would evaluate the arguments
     of a PRAGMA.)"""
-    import duckdb
 
     ((text,),) = connection.execute("SELECT system.main.json_serialize_sql($1)", (sql,)).fetchall()
     try:
@@ -319,8 +318,7 @@ def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> object:
         if "pivot" in sql.lower():  # DuckDB splits a PIVOT into several statements
             why += ". A PIVOT must list its values: ON zone IN ('a', 'b')"
         raise SqlRefusedError(why)
-    functions = FUNCTIONS - SLEEPS if duckdb.__version__.startswith("1.") else FUNCTIONS
-    unlisted = first_unlisted(statements, functions)
+    unlisted = first_unlisted(statements)
     if unlisted is not None:
         raise _refusal(connection, unlisted)
     for name in distances_in(statements):
@@ -352,7 +350,7 @@ def _check_zones(
     connection.rollback()
     _check_unambiguous(plans, values)
     # A plan lacks the casts that were evaluated while planning, such as in the arguments of range.
-    if dropped := zoned_texts(cast_to_timestamp([tree, plans], duckdb.__version__), values):
+    if dropped := zoned_texts(cast_to_timestamp([tree, plans]), values):
         raise SqlInvalidError(
             f"DuckDB would ignore the zone of {dropped[0]!r:.80}, and treat it as UTC. Write the "
             "time in UTC, or cast it to TIMESTAMPTZ"

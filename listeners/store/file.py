@@ -638,10 +638,8 @@ _in_use: Final[set[Path]] = set()
 
 
 def _thread_settings(threads: int) -> dict[str, int]:
-    """DuckDB's settings for that many threads. DuckDB 2 has a second pool, by default of four
+    """DuckDB's settings for that many threads. DuckDB has a second pool, by default of four
     threads for each core. Their stacks alone can use up the address space of a listener."""
-    if duckdb.__version__.startswith("1."):
-        return {"threads": threads}
     return {"threads": threads, "async_threads": threads}
 
 

@@ -3,7 +3,6 @@
 import ctypes
 import errno
 import gc
-import importlib.util
 import os
 import select
 import signal
@@ -348,10 +347,6 @@ server.stop(0).wait()
 """
 
 
-@pytest.mark.skipif(
-    importlib.util.find_spec("grpc") is None,
-    reason="the environments of the other Pythons have no grpcio",
-)
 def test_a_program_that_uses_grpc_gets_its_snapshots():
     ran = subprocess.run(
         [sys.executable, "-c", WITH_GRPC], capture_output=True, text=True, timeout=2 * SOON_S

@@ -112,8 +112,7 @@ def _prepare(parameters: list[Any]) -> None:
     """
     for each in parameters:
         if each.name in (*FOLDERS, "folders", "config"):
-            descriptor = getattr(each, "type_descriptor", None)  # only in newer versions of typer
-            (descriptor.parameter_info if descriptor else each.type).readable = False
+            each.type_descriptor.parameter_info.readable = False
     convert_without_pydantic(parameters)
 
 

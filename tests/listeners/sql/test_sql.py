@@ -11,7 +11,6 @@ from functools import partial
 
 import anyio
 import anyio.to_thread
-import duckdb
 import msgspec
 import pytest
 
@@ -418,14 +417,8 @@ async def drained(queries: Queries) -> None:
 
 async def test_a_query_in_one_long_call_is_given_up_at_its_deadline(store):
     queries = Queries(store.connect)
-    with anyio.fail_after(NAP_S):
-        if duckdb.__version__.startswith("1."):  # which could never interrupt it
-            for sql in ("SELECT sleep_ms(1)", "SELECT pg_sleep(0)"):
-                with pytest.raises(SqlRefusedError):
-                    await queries.run(sql, deadline_ms=NAP_S * 1000)
-        else:
-            with pytest.raises(SqlDeadlineError):
-                await queries.run("SELECT sleep_ms(3_600_000)", deadline_ms=100)
+    with anyio.fail_after(NAP_S), pytest.raises(SqlDeadlineError):
+        await queries.run("SELECT sleep_ms(3_600_000)", deadline_ms=100)
     await drained(queries)
 
 

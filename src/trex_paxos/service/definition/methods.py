@@ -316,7 +316,7 @@ class Method:
             return zip(self._positional, args)  # noqa: B905 - over ten times as fast as bind
         try:
             if by_name := kwargs.keys() & self._unnamed:
-                # bind() of Python 3.14 may drop such a name.
+                # bind() may drop such a name.
                 raise TypeError(f"{min(by_name)!r} can only be given by position")
             return self._signature.bind(*args, **kwargs).arguments.items()
         except TypeError as error:

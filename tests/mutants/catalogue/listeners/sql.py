@@ -18,7 +18,7 @@ MUTANTS = (
         "sql-any-function",
         "a function must be listed",
         ALLOWED,
-        "if name not in functions and not",
+        "if name not in FUNCTIONS and not",
         "if not name and not",
         "listeners/sql/test_allowed.py::test_every_name_has_been_judged",
     ),
