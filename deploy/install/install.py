@@ -42,7 +42,10 @@ START_S: Final = 600
 NAMED_WORDS: Final = 3
 """How many words of a failed command an error shows."""
 
-OURS: Final = ("bin", "include", "lib", "lib64", "pyvenv.cfg", "wheel", "deploy", "previous")
+OURS: Final = (
+    *(".gitignore", "bin", "include", "lib", "lib64", "pyvenv.cfg"),
+    *("wheel", "deploy", "previous"),
+)
 """What an install puts into an environment. Nothing else is ever deleted."""
 
 IMPORT_ALL: Final = """

@@ -50,10 +50,10 @@ def check_all_run(operator, version, python):
 
 def check_one_machine_without_the_new_python_stops_the_upgrade_at_once(operator):
     before = [pid_of(operator, unit) for unit in UNITS]
-    operator.on("trex3", "mv /usr/local/bin/python3.15 /root")
+    operator.on("trex3", "mv /usr/local/bin/python3.15 /var/tmp")
     for command in (UPGRADE, "install_on trex3 trex-voter@3"):
         operator.refused(command, "trex3: TRex needs the command python3.15")
-    operator.on("trex3", "mv /root/python3.15 /usr/local/bin")
+    operator.on("trex3", "mv /var/tmp/python3.15 /usr/local/bin")
     assert [pid_of(operator, unit) for unit in UNITS] == before
 
 
@@ -77,5 +77,6 @@ def test_the_site_is_upgraded_taken_back_and_upgraded_again_under_writes(tmp_pat
                 operator.do(command)
                 check_all_run(operator, version, python)
                 assert leases_of_the_agent(operator) == [lease]
+        assert len(operator.on("trex1", "ls /opt/trex-versions").split()) == 2
         shop = "runuser -u www-data -- /opt/shop/bin/python /opt/shop/shop.py"
         assert "cart-7 is served by" in operator.on("app1", shop)
