@@ -56,6 +56,7 @@ def run_pytest(folder: Path) -> str:
     (folder / "pytest.ini").touch()
     environment = {
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+        "PYTEST_ADDOPTS": "-p no:debugging",  # pdb imports asyncio, which the plugin must not
         "TMPDIR": str(folder / "tmp"),
         "TREX_CONFIG": "of the user",
         "TREX_CREDENTIALS": "of the user",
