@@ -10,8 +10,8 @@ Iteration order depends on hashes and insertion order. Callers that need an orde
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from itertools import islice
+from collections.abc import ItemsView, Iterable, Iterator, Mapping, ValuesView
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 K = TypeVar("K")
@@ -77,27 +77,67 @@ class Map(Mapping[K, V]):
         after._size = self._size + len(leaf) - len(node)
         return after
 
-    def __getitem__(self, key: K) -> V:
+    # Mapping's own versions of the next methods would raise for each missing key, and walk down
+    # the tree again for each value.
+
+    def _leaf_of(self, key: object) -> dict[K, V]:
         node, code = self._root, hash(key)
         while isinstance(node, list):
             node = node[code & MASK]
             code >>= BITS
-        value: V = node[key]
-        return value
+        return node
 
-    def __iter__(self) -> Iterator[K]:
+    def __getitem__(self, key: K) -> V:
+        return self._leaf_of(key)[key]
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._leaf_of(key)
+
+    if not TYPE_CHECKING:  # pragma: no branch - the overloads of Mapping.get apply
+
+        def get(self, key: K, default: object = None) -> object:
+            """The value of ``key``, or else ``default``."""
+            return self._leaf_of(key).get(key, default)
+
+    def leaves(self) -> Iterator[dict[K, V]]:
+        """The dicts that hold the entries. Only the views below use this."""
         nodes = [self._root]
         for node in nodes:
             if isinstance(node, list):
                 nodes.extend(node)
             else:
-                yield from node
+                yield node
+
+    def __iter__(self) -> Iterator[K]:
+        return chain.from_iterable(self.leaves())
+
+    def values(self) -> ValuesView[V]:
+        """A view of the values."""
+        return _Values(self)
+
+    def items(self) -> ItemsView[K, V]:
+        """A view of the (key, value) pairs."""
+        return _Items(self)
 
     def __len__(self) -> int:
         return self._size
 
     def __repr__(self) -> str:
         return f"Map({dict(self)})"
+
+
+class _Values(ValuesView[V]):
+    _mapping: Map[Any, V]
+
+    def __iter__(self) -> Iterator[V]:
+        return chain.from_iterable(map(dict.values, self._mapping.leaves()))
+
+
+class _Items(ItemsView[K, V]):
+    _mapping: Map[K, V]
+
+    def __iter__(self) -> Iterator[tuple[K, V]]:
+        return chain.from_iterable(map(dict.items, self._mapping.leaves()))
 
 
 def _split(leaf: dict[Any, Any], depth: int) -> Node:

@@ -212,6 +212,22 @@ MUTANTS = (
         "core/test_maps.py::test_it_does_what_a_dict_does_and_no_version_ever_changes",
     ),
     one(
+        "map-ignores-the-default",
+        "a missing key gives the caller's default",
+        MAPS,
+        ".get(key, default)",
+        ".get(key)",
+        "core/test_maps.py::test_it_does_what_a_dict_does_and_no_version_ever_changes",
+    ),
+    one(
+        "map-view-skips-a-leaf",
+        "a view has the entries of all leaves",
+        MAPS,
+        "nodes.extend(node)",
+        "nodes.extend(node[1:])",
+        "core/test_maps.py::test_it_does_what_a_dict_does_and_no_version_ever_changes",
+    ),
+    one(
         "an-edit-moves-leaves-of-older-versions",
         "an edit copies the nodes above the leaf it changes",
         MAPS,
