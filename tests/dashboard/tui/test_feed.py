@@ -638,10 +638,10 @@ async def test_a_file_that_is_there_is_not_overwritten(backbone, tmp_path):
 async def test_a_full_disk_ends_the_recording_only(backbone, tmp_path, monkeypatch):
     opened = os.open
 
-    def full(path, *how):
+    def full(path, *how, **named):
         if path == tmp_path / "r":
             return opened("/dev/full", os.O_WRONLY)
-        return opened(path, *how)
+        return opened(path, *how, **named)
 
     monkeypatch.setattr(recordings.os, "open", full)
     async with following(backbone, tmp_path, tmp_path / "r") as feed:
