@@ -90,6 +90,7 @@ for module, starts in LINUX_ONLY.items():
             delattr(module, name)
 fcntl.F_FULLFSYNC, fcntl.fcntl, fcntl.ioctl, os.fsync = 51, control, ioctl, sync
 fcntl.F_GETPATH = 50
+os.process_cpu_count = os.cpu_count  # Linux's version needs sched_getaffinity
 resource.setrlimit = setrlimit
 setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 socket.socket.setsockopt, socket.socket.getsockopt = setsockopt, getsockopt

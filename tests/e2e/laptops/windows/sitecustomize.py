@@ -1,5 +1,6 @@
 """Imitates Windows in each Python that has this folder on its path: it takes POSIX away."""
 
+import asyncio  # noqa: F401 - it works on Windows, but loads its parts for POSIX here
 import os
 import select
 import signal
