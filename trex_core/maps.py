@@ -156,13 +156,13 @@ def _split(leaf: dict[Any, Any], depth: int) -> Node:
 
 def map_of(entries: Mapping[K, V]) -> Map[K, V]:
     """Build ``Map(entries)`` in steps, so that other threads can run while a large map is built."""
-    if Map.__module__ == __name__:  # pragma: no cover - only without ``immutables``
-        return Map(entries)
-    built: Map[K, V] = Map()
-    items = iter(entries.items())
-    while some := dict(islice(items, CALL_ENTRIES)):
-        built = built.update(some)
-    return built
+    if Map.__module__ != __name__:  # pragma: no cover - only with ``immutables``
+        built: Map[K, V] = Map()
+        items = iter(entries.items())
+        while some := dict(islice(items, CALL_ENTRIES)):
+            built = built.update(some)
+        return built
+    return Map(entries)
 
 
 if not TYPE_CHECKING:  # pragma: no branch - a type checker allows what both classes can do
