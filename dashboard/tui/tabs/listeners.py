@@ -483,7 +483,9 @@ One character for each listener, in order of name, so that each keeps its place:
         # A silent listener does not count: a killed process returns under the same name.
         live = Counter(name for (name, _), each in everyone.items() if 0 < each.rank < 6)
         self._twice = frozenset(name for name, times in live.items() if times > 1)
-        versions = Counter(view.listeners[key].report.version for key in everyone)
+        versions = Counter(
+            each.report.version for key, each in view.listeners.items() if key in everyone
+        )
         self._version = max(
             versions, key=lambda each: (versions[each], version_order(each)), default=""
         )
