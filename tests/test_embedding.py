@@ -156,7 +156,7 @@ import asyncio, os, sys
 from trex_paxos import connect
 from trex_paxos.voters import Unavailable
 
-async def main():
+async def fork_in_blocks():
     async with connect(deadline_s=20) as client:
         await client.put("colour", "green")
         async with client.lease(60_000) as lease:
@@ -168,8 +168,14 @@ async def main():
                     except Unavailable as error:
                         print("Open a new client in this process" in str(error))
                 print(lease.held, flush=True)
-                sys.exit(7)  # leaves both blocks, and closes a copy of the event loop
+                sys.exit(7)  # leaves both blocks
             print(os.waitpid(child, 0)[1] >> 8, lease.held, len(await client.leases()))
+
+async def main():
+    try:
+        await fork_in_blocks()
+    except SystemExit as end:  # asyncio cannot end a task in a forked child
+        os._exit(end.code)
 
 {run}
 """
