@@ -43,7 +43,7 @@ from trex_paxos.listeners.store.schema import (
     ring_json,
 )
 from trex_paxos.runtime.aio.forks import keep_from_children
-from trex_paxos.runtime.durable import DRAFT_SUFFIX, move_whole
+from trex_paxos.runtime.durable import DRAFT_SUFFIX, exists, move_whole
 from trex_paxos.runtime.files import how_to_own
 from trex_paxos.runtime.logs import log_event
 
@@ -285,12 +285,12 @@ class StoreFile:
             try:
                 with translating_errors(self.path):
                     self._lock.take()
-                    if not self.path.exists():
+                    if not exists(self.path):
                         _make(self.path, self._cluster_id, self.name)
                     self._inode = _inode_of(self.path)
                     self._root = self._attach()
             except StoreDiskError as error:  # the file may still be readable
-                if self._lock.is_taken_by_another or not self.path.exists():
+                if self._lock.is_taken_by_another or not exists(self.path):
                     raise
                 self.refusal = error
                 self._root = self._attach("READ_ONLY")
@@ -305,7 +305,7 @@ class StoreFile:
         history, and shows whose store the file is. Returns True if the file has opened, and then
         logs the damage ``why``. Returns False if there is no log or the file is damaged too. If the
         file cannot be used, the log is put back. ``read`` is as in :meth:`open`."""
-        if not self._wal.exists():
+        if not exists(self._wal):
             return False
         self._shut()
         wal_aside = _wal_of(_free_name_aside(self.path))
@@ -327,10 +327,10 @@ class StoreFile:
         self._shut()
         self._lock.take()
         aside = _free_name_aside(self.path)
-        if self.path.exists():
+        if exists(self.path):
             move_whole(self.path, aside)
             _report_damage(why, aside, "the whole store")
-        if self._wal.exists():
+        if exists(self._wal):
             move_whole(self._wal, _wal_of(aside))
         self._damage = ""
 
@@ -618,7 +618,7 @@ def _free_name_aside(path: Path) -> Path:
     first = path.with_name(path.name + DAMAGED_SUFFIX)
     later = (first.with_name(f"{first.name}-{number}") for number in itertools.count(2))
     names = itertools.chain([first], later)
-    return next(each for each in names if not (each.exists() or _wal_of(each).exists()))
+    return next(each for each in names if not (exists(each) or exists(_wal_of(each))))
 
 
 def _size_of(path: Path) -> int:

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from trex_paxos.runtime.durable import move_whole
+from trex_paxos.runtime.durable import exists, move_whole
 from trex_paxos.runtime.logs import log_event
 
 OLD_SUFFIX: Final = ".old"
@@ -51,10 +51,10 @@ class OptionalStore:
         files |= {f".{name}": path.with_name(name) for name in self._side_files}
         # The store goes last. After a crash in between, it is then found again, and joins the
         # files that have gone before it. A log that stayed behind alone would be deleted.
-        files = {suffix: file for suffix, file in files.items() if file.exists()} | {"": path}
+        files = {suffix: file for suffix, file in files.items() if exists(file)} | {"": path}
         numbers = itertools.chain([""], (f"-{number}" for number in itertools.count(2)))
         names = (f"{path}{OLD_SUFFIX}{number}" for number in numbers)
-        old = next(name for name in names if not any(Path(name + end).exists() for end in files))
+        old = next(name for name in names if not any(exists(Path(name + end)) for end in files))
         for suffix, file in files.items():
             move_whole(file, Path(old + suffix))
         self.find_old(path)

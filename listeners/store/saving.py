@@ -23,7 +23,7 @@ from trex_paxos.core.cluster import JournalConfig
 from trex_paxos.listeners.sql.unix_socket import NotListeningError, PauseRequest, paused_store
 from trex_paxos.listeners.store.file import StoreError, finish_copy, lock_of
 from trex_paxos.listeners.store.space import reserve_beside
-from trex_paxos.runtime.durable import DRAFT_SUFFIX, move_whole, sync_path, write_whole
+from trex_paxos.runtime.durable import DRAFT_SUFFIX, exists, move_whole, sync_path, write_whole
 
 LOGS: Final = (".wal", ".wal.checkpoint", ".wal.recovery")
 """The suffixes of DuckDB's logs. A crash within a checkpoint leaves the last two."""
@@ -65,7 +65,7 @@ def save_store(
             logs = (Path(f"{store}{suffix}") for suffix in LOGS)
             files = [
                 file,
-                *(unchanged.enter_context(log.open("rb")) for log in logs if log.exists()),
+                *(unchanged.enter_context(log.open("rb")) for log in logs if exists(log)),
             ]
             _copy(files, draft.parent, journal, progress)
         slot = finish_copy(draft, store)
@@ -85,7 +85,7 @@ def save_store(
 @contextmanager
 def _locked(store: Path, request: PauseRequest) -> Iterator[BinaryIO]:
     """The file of a stopped store, which no listener and no DuckDB can write during the block."""
-    if not store.exists():
+    if not exists(store):
         raise StoreError(
             f"there is no store at {store}. Select a listener with --listener or --dir"
         )

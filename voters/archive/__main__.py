@@ -50,6 +50,7 @@ from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.cluster_file import credentials_folder, read_cluster
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.durable import exists
 from trex_paxos.runtime.http.binding import Site
 from trex_paxos.runtime.logs import log_to_stderr
 from trex_paxos.runtime.supervisor import reporter, say_ready, watch_owner
@@ -164,7 +165,7 @@ def main(arguments: list[str] | None = None) -> int:
             folder = credentials_folder(base, options.credentials, voter_name(voter_id))
             site = Site()
         log_to_stderr(LOG, voter=voter_id)
-        if not paths.journal.is_dir():
+        if not exists(paths.journal):
             raise StartError(f"{paths.journal}: there is no journal here. Start the voter first")
         credentials = Credentials(folder, cluster.cluster_id_bytes)
         anyio.run(

@@ -32,7 +32,7 @@ from trex_paxos.core.seed import SeedTail, encode_seed, machine_of
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, Snapshot, SnapshotError, encode_snapshot
 from trex_paxos.core.wire.messages import SNAPSHOT_SLOTS
-from trex_paxos.runtime.durable import write_whole
+from trex_paxos.runtime.durable import exists, write_whole
 from trex_paxos.runtime.files import write_file
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.recovery.restore import check_machine, replayed
@@ -146,7 +146,7 @@ def salvage(
         cluster.cluster_id_bytes,
         cluster.name,
         voter,
-        0 if (paths.directory / FENCED_FILE).exists() else survey.identity.incarnation,
+        0 if exists(paths.directory / FENCED_FILE) else survey.identity.incarnation,
         max(state.last_accepted, survey.last.last_slot),
         state.accepted,
         tuple(chains),
@@ -232,7 +232,11 @@ def _newest(directory: Path) -> tuple[Snapshot | None, tuple[str, ...]]:
     snapshot.
     """
     damaged: list[str] = []
-    names = [path.name for path in directory.iterdir()] if directory.is_dir() else []
+    names = (
+        [path.name for path in directory.iterdir()]
+        if exists(directory) and directory.is_dir()
+        else []
+    )
     for slot in reversed(snapshot_slots(names)):
         path = directory / snapshot_name(slot)
         try:

@@ -31,7 +31,7 @@ from typing import Final
 from zlib import crc32
 
 from trex_paxos.runtime.aio.disk_calls import DiskPoll, StalledError, ask_disk
-from trex_paxos.runtime.durable import write_whole
+from trex_paxos.runtime.durable import exists, write_whole
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.disk import Disk, write_all
 
@@ -184,7 +184,9 @@ class ResultFiles:
         return [(int(name), self._folder / name) for name in self._names() if name.isdecimal()]
 
     def _names(self) -> list[str]:
-        return self._disk.names(self._folder) if self._folder.is_dir() else []
+        return (
+            self._disk.names(self._folder) if exists(self._folder) and self._folder.is_dir() else []
+        )
 
     def _write_notes(self) -> None:
         try:

@@ -24,7 +24,7 @@ from typing import Final, Self
 
 from trex_paxos.core.snapshot import DIGEST_BYTES, Snapshot, SnapshotError, decode_snapshot
 from trex_paxos.core.wire.messages import Genesis, SnapshotOffer
-from trex_paxos.runtime.durable import DRAFT_SUFFIX, SyncedSteps
+from trex_paxos.runtime.durable import DRAFT_SUFFIX, SyncedSteps, exists
 from trex_paxos.voters.storage.disk import Disk, naming, write_all
 
 SUFFIX: Final = ".snapshot"
@@ -141,7 +141,7 @@ class Snapshots:
         caller adds the chunks. An earlier partial download of that slot is deleted.
         """
         path = self.directory / f"{offer.slot:016d}{_DOWNLOAD}"
-        if path.exists():
+        if exists(path):
             self._disk.unlink(path)
         return Download(self, path, self._disk, offer)
 

@@ -17,7 +17,7 @@ from trex_paxos.core.engine.records import REPLACE_IT
 from trex_paxos.core.engine.values import EngineStorageError
 from trex_paxos.engine import file_format
 from trex_paxos.engine.lock_file import LockFile, advice_for, other_owner, shortened_error
-from trex_paxos.runtime.durable import write_whole
+from trex_paxos.runtime.durable import exists, write_whole
 from trex_paxos.runtime.portable import sync_data
 
 GROWTH_BYTES: Final = 128 << 10
@@ -65,7 +65,7 @@ class FileStorage:
         """Return all records, in order. A write that a crash left incomplete is omitted."""
         self._check_open()
         try:
-            data = self._path.read_bytes() if self._path.exists() else b""
+            data = self._path.read_bytes() if exists(self._path) else b""
             if not data:
                 self._id, self._writes = secrets.randbits(63) | _NO_ZERO_BYTE, 0
                 return []

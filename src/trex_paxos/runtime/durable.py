@@ -175,3 +175,13 @@ def sync_path(path: Path) -> None:
         sync_file(descriptor)
     finally:
         os.close(descriptor)
+
+
+def exists(path: Path) -> bool:
+    """True if ``path`` exists. Raises ``OSError`` if that is unknown. ``Path.exists`` would return
+    False after a disk error or without permission, and stored data would then look missing."""
+    try:
+        path.stat()
+    except FileNotFoundError, NotADirectoryError:
+        return False
+    return True
