@@ -35,7 +35,7 @@ MUTANTS = (
     one("dns-answers-while-catching-up", "a downloaded past is not served", "src/trex_paxos/agent/following.py", "if replica_of(listener).catching_up.is_receiving:", "if False:", OF_DNS + "test_catching_up.py::test_no_downloaded_past_is_served"),
     one("agent-uses-foreign-store", "an agent never answers from another cluster's store", STORE + "file.py", "if row[1] != cluster_id and self.optional is not None:", "if self.optional and not (cluster_id := row[1]):", FOREIGN),
     one("agent-moves-store-early", "only its voters show that a store is the wrong one", STORE + "file.py", "may_replace = self.optional.has_reached_voters()", "may_replace = True", FOREIGN),
-    one("agent-overwrites-old-store", "no old store is deleted", STORE + "optional.py", "if not any(Path(name + end).exists() for end in files)", "if name", OPTIONAL + "no_earlier_file_is_overwritten_and_a_crash_parts_no_files"),
+    one("agent-overwrites-old-store", "no old store is deleted", STORE + "optional.py", "if not any(exists(Path(name + end)) for end in files)", "if name", OPTIONAL + "no_earlier_file_is_overwritten_and_a_crash_parts_no_files"),
     one("agent-sql", LOCAL, PORT, 'scope["path"] == SQL_PATH', "False", READS),
 )
 # fmt: on

@@ -131,8 +131,8 @@ MUTANTS = (
         "store-aside-replaces-the-last",
         "setting a store aside deletes no earlier one",
         FILE,
-        "if not (each.exists() or _wal_of(each).exists())",
-        "if not _wal_of(each).exists()",
+        "if not (exists(each) or exists(_wal_of(each)))",
+        "if not exists(_wal_of(each))",
         "listeners/store/test_damage.py::test_a_damaged_file_is_set_aside_and_replaces_no_earlier_one",
     ),
     one(
