@@ -7,7 +7,7 @@ Each has five servers on this machine (or ``--servers 3``), with its default dur
 turns of a second, and each round starts a new cluster of each. A *client* is one connection with
 one write in flight, at the leader; ``--shared`` puts all writes in flight on one connection. The
 load programs of the peers are compiled (Go, Java). TRex always has TLS, and the others with
-``--tls``.
+``--tls``. ``--systems trex last`` compares this code with the last release.
 
 It prints JSON lines, then the medians of all rounds with the ratio of TRex to the better peer, and
 writes ``peers.jsonl``, ``peers.md`` and ``peers.svg`` into ``--out``.
@@ -42,6 +42,7 @@ from benchmarks.peers.systems import (
     SERVERS,
     START_S,
     Etcd,
+    LastRelease,
     System,
     Trex,
     Zookeeper,
@@ -50,7 +51,7 @@ from benchmarks.peers.systems import (
 )
 from benchmarks.peers.turns import Load, LoadError, Row, run_load, write_in_turns
 
-SYSTEMS = {"trex": Trex, "etcd": Etcd, "zookeeper": Zookeeper}
+SYSTEMS = {"trex": Trex, "etcd": Etcd, "zookeeper": Zookeeper, "last": LastRelease}
 WARM_UP_S = 45.0
 """For ZooKeeper, whose code is compiled while it runs: on two cores it gets faster for about 35 s.
 The others get a second."""
@@ -171,7 +172,9 @@ def table(rows: list[Row], systems: list[str]) -> str:
 def main() -> None:
     """Set up, measure, and print."""
     parser = argparse.ArgumentParser(description=__doc__.split("\n\n")[0])
-    parser.add_argument("--systems", nargs="+", default=list(SYSTEMS), choices=SYSTEMS)
+    parser.add_argument(
+        "--systems", nargs="+", default=["trex", "etcd", "zookeeper"], choices=SYSTEMS
+    )
     parser.add_argument(
         "--servers", type=int, choices=(3, SERVERS), default=SERVERS, help="in the part commits"
     )
@@ -212,7 +215,7 @@ def main() -> None:
         parser.error("seconds, rounds, keys and numbers of clients must be above 0")
     for ending in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):  # leave no server behind
         signal.signal(ending, lambda number, _frame: sys.exit(128 + number))
-    if has_endpoint or set(asked.systems) != {"trex"}:
+    if has_endpoint or {"etcd", "zookeeper"} & {*asked.systems}:
         build(zookeeper=has_commits and "zookeeper" in asked.systems)
     asked.out.mkdir(parents=True, exist_ok=True)
     rows: list[Row] = []

@@ -5,7 +5,7 @@ from __future__ import annotations
 from statistics import median
 from typing import Any
 
-COLOURS = {"trex": "#228833", "etcd": "#4477aa", "zookeeper": "#ccbb44"}
+COLOURS = {"trex": "#228833", "etcd": "#4477aa", "zookeeper": "#ccbb44", "last": "#bbbbbb"}
 BAR, GAP, HEIGHT, TOP = 26, 30, 260, 40
 
 

@@ -15,6 +15,7 @@ from typing import Protocol, TypeVar
 import anyio
 
 from benchmarks.processes import tree
+from tests.releases import LAST, check_out, environment_of
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
@@ -93,10 +94,15 @@ class Trex:
 
     def __init__(self, place: Path, opened: ExitStack, papers: Path | None, size: int = 0) -> None:  # noqa: ARG002 - it always has TLS
         self.size = size or SERVERS
-        self._cluster = opened.enter_context(LocalCluster(place, self.size, name="benchmark"))
-        self._cluster.start_voters()
         self.load: Sequence[str] = (sys.executable, "-m", "benchmarks.peers.load")
-        self.environment: dict[str, str] = {}
+        self.environment = self._code(place)
+        self._cluster = opened.enter_context(LocalCluster(place, self.size, name="benchmark"))
+        for server in range(self.size):
+            self.start(server)
+
+    def _code(self, _place: Path) -> dict[str, str]:
+        """The variables that choose the code of the voters and the load program."""
+        return {}
 
     def pids(self) -> list[int]:
         """Of its servers that run."""
@@ -126,8 +132,16 @@ class Trex:
         self._cluster.voter(server + 1).kill()
 
     def start(self, server: int) -> None:
-        """Start it again."""
-        self._cluster.start_voter(server + 1)
+        """Start a server, for the first time or again."""
+        command = "trex_paxos.voters", "run", "--id", str(server + 1)
+        self._cluster.start(f"voter-{server + 1}", *command, extra=self.environment)
+
+
+class LastRelease(Trex):
+    """The voters and the client of the last release, on the same Python and libraries."""
+
+    def _code(self, place: Path) -> dict[str, str]:
+        return environment_of(check_out(LAST, place / "code"))
 
 
 class _Processes:

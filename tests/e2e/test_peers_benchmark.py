@@ -8,8 +8,9 @@ from contextlib import ExitStack
 import pytest
 
 from benchmarks.peers.__main__ import ratios
-from benchmarks.peers.systems import Trex
+from benchmarks.peers.systems import LastRelease, Trex
 from benchmarks.peers.turns import Load, LoadError, write_in_turns
+from tests.releases import VERSIONS
 
 pytestmark = pytest.mark.e2e
 TURN_S = 0.1
@@ -66,6 +67,15 @@ def test_a_load_that_fails_is_named_and_leaves_no_server_stopped(
     with pytest.raises(LoadError, match=said):
         write_in_turns(systems, 1, *WRITES)
     assert not stopped
+
+
+@pytest.mark.full
+def test_the_last_release_is_compared_with_its_own_voters(tmp_path):
+    with ExitStack() as opened:
+        systems = {"trex": Trex(tmp_path / "a", opened, None, 1)}
+        systems["last"] = LastRelease(tmp_path / "b", opened, None, 1)
+        assert write_in_turns(systems, 1, *WRITES)["last"]["writes"] > 0
+        assert systems["last"].status().version == list(VERSIONS)[-1]
 
 
 def test_a_ratio_compares_within_one_round():
