@@ -94,6 +94,7 @@ from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.durable import write_whole
 from trex_paxos.runtime.failures import raised_again
 from trex_paxos.runtime.logs import command_id, log_event
+from trex_paxos.runtime.paths import exists, is_file
 from trex_paxos.runtime.portable import clock_ms
 
 if TYPE_CHECKING:
@@ -710,7 +711,7 @@ async def open_listener_replica(
     try:
         if directory is not None:
             for each in (directory, *directory.parents):
-                if each.is_file():
+                if is_file(each):
                     from trex_paxos.listeners.store.file import StoreError
 
                     raise StoreError(
@@ -766,7 +767,7 @@ async def open_listener_replica(
 
 
 def _check_no_evidence(directory: Path) -> None:
-    if (directory / EVIDENCE_FILE).exists():
+    if exists(directory / EVIDENCE_FILE):
         raise ConfigError(
             f"{directory / EVIDENCE_FILE}: this listener stopped, because voters signed "
             "contradicting tips (hashes of the log). Find out which disk or voter is wrong. Then "

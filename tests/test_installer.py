@@ -229,6 +229,15 @@ def test_etc_environment_keeps_its_mode_and_owner(server, is_link):
     assert (found.st_mode & 0o777, found.st_uid, found.st_gid) == (0o600, *owner)
 
 
+def test_variables_that_cannot_be_read_are_not_replaced(server):
+    variables = server.script.VARIABLES
+    variables.unlink()
+    variables.symlink_to(variables)  # a loop fails even for root
+    with pytest.raises(OSError, match="symbolic links"):
+        server.script.set_up_system()
+    assert variables.is_symlink()
+
+
 @pytest.mark.parametrize("name", ["trex-voter@.service", "trex-voter@1.service"])
 @pytest.mark.parametrize("mask", [Path.touch, lambda file: file.symlink_to(os.devnull)])
 def test_a_masked_unit_stays_masked_and_is_not_stopped(server, name, mask):

@@ -225,6 +225,19 @@ def test_a_reply_is_complete_or_rejected():
     assert read_reply(whole.replace(b"\n", b"\r\n")) is None
 
 
+@pytest.mark.parametrize("broken", ["", "journal", "FENCED"])
+def test_a_journal_that_cannot_be_read_is_unusable_and_not_missing(tmp_path, broken):
+    directory = tmp_path / "voter"
+    if broken:
+        directory.mkdir()
+    if broken == "FENCED":
+        (directory / "journal").mkdir()
+        (directory / "journal/1.journal").touch()
+    (directory / broken).symlink_to(directory / broken)  # a loop fails even for root
+    text = f'cluster_id = "ab"\n[[voters]]\nid = 1\ndirectory = {json.dumps(str(directory))}'
+    assert journal.examine(text, 1) == {"state": "unusable", "slot": 0, "snapshots": []}
+
+
 def test_arguments_reach_a_server_as_text(tmp_path):
     directory = tmp_path / "it's $(touch ran); `touch ran`"
     (directory / "snapshots").mkdir(parents=True)

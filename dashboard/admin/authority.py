@@ -69,6 +69,7 @@ from trex_paxos.dashboard.admin.ignore_files import keep_from_git, keep_from_ima
 from trex_paxos.runtime.credentials import etcd_hosts
 from trex_paxos.runtime.durable import DRAFT_SUFFIX, make_folder, write_whole
 from trex_paxos.runtime.files import advising, how_to_own, read_regular
+from trex_paxos.runtime.paths import exists
 from trex_paxos.runtime.portable import try_lock
 
 AUTHORITY_FOLDER: Final = "authority"
@@ -108,7 +109,7 @@ def _write_private(path: Path, text: str | bytes) -> None:
     file keeps its owner. Raises ``OSError``."""
     data = text.encode() if isinstance(text, str) else text
     like = None
-    if os.geteuid() == 0 and path.exists():
+    if os.geteuid() == 0 and exists(path):
         # If root renews the files of a process that runs as another user, that process must still
         # be able to read them.
         before = path.stat()
@@ -137,7 +138,7 @@ def protect_keys(base: Path) -> None:
     written them without any ignore file."""
     keep_from_git(base / AUTHORITY_FOLDER, (AUTHORITY_KEY_FILE, *_HOLDER_SECRETS))
     keep_from_git(base, [*(f"{FOLDER}/*/{name}" for name in _HOLDER_SECRETS), _COMBINED_FILE])
-    combined = [_COMBINED_FILE] if (base / _COMBINED_FILE).exists() else []
+    combined = [_COMBINED_FILE] if exists(base / _COMBINED_FILE) else []
     keep_from_images(base, (AUTHORITY_FOLDER, FOLDER, *combined), may_be_context=True)
 
 
@@ -612,7 +613,7 @@ class Authority:
         for path, holder in holders:
             place = path.parent / KEYS_FILE
             text = keys_text(self._keys_of(holder.grant, path.parent, keys))
-            if not place.exists() or _read(place) != text.encode():
+            if not exists(place) or _read(place) != text.encode():
                 due[place] = text
         for place, text in due.items():
             _protect_holder(place.parent, self.folder.parent)
@@ -688,7 +689,7 @@ def make_authority(base: Path, cluster: ClusterConfig) -> Authority:
     credentials for each voter, ``listener`` and ``admin``. Raises :class:`ConfigError` if an
     authority exists, and ``OSError``."""
     folder = base / AUTHORITY_FOLDER
-    if (folder / AUTHORITY_KEY_FILE).exists():
+    if exists(folder / AUTHORITY_KEY_FILE):
         raise ConfigError(f"{folder} exists already, so nothing was written")
     key = Ed25519PrivateKey.generate()
     certificate = _authority_certificate(_name(f"trex {cluster.name}"), key)

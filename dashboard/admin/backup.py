@@ -38,6 +38,7 @@ from trex_paxos.listeners.store.file import StoreError
 from trex_paxos.listeners.writes import snapshots
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.files import input_name
+from trex_paxos.runtime.paths import exists
 from trex_paxos.voters import machines
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.recovery.seed_file import read_seed_file
@@ -107,7 +108,7 @@ def take_stored(cluster: ClusterConfig, directory: Path, name: str) -> bytes:
     has state that listeners do not store, or if the listener is running, because a running listener
     locks the file."""
     path = directory / STORE_FILE
-    if not path.exists():
+    if not exists(path):
         raise ConfigError(f"listener {name} has no store: there is no {path}")
     try:
         store = Store.open(path, cluster.cluster_id_bytes, name)

@@ -30,6 +30,7 @@ from trex_paxos.dashboard.admin.ignore_rules import (
 )
 from trex_paxos.runtime.durable import write_whole
 from trex_paxos.runtime.files import read_regular
+from trex_paxos.runtime.paths import exists
 
 INIT_PREFIX: Final = ".init-"
 """Begins the name of the temporary folder in which a new cluster is written."""
@@ -160,8 +161,8 @@ def _edit(file: Path, add: Callable[[list[str]], list[str]], rules: Sequence[str
     """Let ``add`` put ``rules`` among the lines of ``file``. True if that has changed the file. A
     failure is only reported, because it must not stop a renewal or a revocation."""
     try:
-        exists, folder = file.exists(), file.parent.stat()
-        before = read_regular(file)[0] if exists else b""
+        had_file, folder = exists(file), file.parent.stat()
+        before = read_regular(file)[0] if had_file else b""
         mark = BOM_UTF8 if before.startswith(BOM_UTF8) else b""  # it must stay first
         text = os.fsdecode(before.removeprefix(mark))
         lines = text.removesuffix("\n").split("\n") if text else []
@@ -174,7 +175,7 @@ def _edit(file: Path, add: Callable[[list[str]], list[str]], rules: Sequence[str
                 opened.write(after.removeprefix(before))
             else:  # in one step, so that a crash loses none of the user's lines
                 write_whole(file, [after], like=os.fstat(opened.fileno()))
-            if not exists and os.geteuid() == 0:  # the folder's owner runs git
+            if not had_file and os.geteuid() == 0:  # the folder's owner runs git
                 os.fchown(opened.fileno(), folder.st_uid, folder.st_gid)
     except OSError as error:
         if os.access(file.parent, os.W_OK):  # else, as in a container, we commit nothing there

@@ -51,6 +51,7 @@ from trex_paxos.dashboard.admin.cluster_init import check_settings, file_of, wri
 from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
 from trex_paxos.runtime.credentials import date, etcd_hosts
 from trex_paxos.runtime.files import read_regular
+from trex_paxos.runtime.paths import exists, is_dir, is_file
 from trex_paxos.voters.config import LIFE_FILE, voter_paths
 from trex_paxos.voters.recovery.restore import machine_name, read_life
 from trex_paxos.voters.server.replica import Replica
@@ -108,10 +109,10 @@ def read_old(place: Path) -> OldCluster:
     """Read the cluster file, the issued certificates and the revocations of an old cluster.
     ``place`` is the cluster's folder, the cluster file or the authority's folder. Raises
     :class:`ConfigError` if the cluster file is missing, or a file cannot be read."""
-    if (place / ISSUED_FOLDER).is_dir() and not (place / "cluster.toml").exists():
+    if is_dir(place / ISSUED_FOLDER) and not exists(place / "cluster.toml"):
         place = place.resolve().parent
-    file = place if place.is_file() else place / "cluster.toml"
-    if not file.exists():
+    file = place if is_file(place) else place / "cluster.toml"
+    if not exists(file):
         raise ConfigError(
             f"there is no {file}. --like needs a folder with the old cluster file and the folder "
             f"`{AUTHORITY_FOLDER}`. Every machine of the cluster has a copy of that file"
@@ -127,12 +128,12 @@ def read_old(place: Path) -> OldCluster:
             holder = holder_of(data, config.cluster_id_bytes)
             # Certificates have times in whole seconds, and a script may issue several per second.
             current = base / FOLDER / _folder_name(holder) / CERTIFICATE_FILE
-            is_current = current.is_file() and read_regular(current)[0] == data
+            is_current = is_file(current) and read_regular(current)[0] == data
             age = (holder.not_before_s, is_current, path.stat().st_mtime_ns, holder.serial)
             hosts = etcd_hosts(path.parent, path.name)
             found.append((age, OldCertificate(holder, hosts, is_current)))
         for path in (each / REVOKED_FILE for each in lists):
-            if path.exists():
+            if exists(path):
                 revoked |= revoked_serials(read_regular(path)[0].decode(errors="replace"))
         path = folder
         revoked |= revoked_here(folder)

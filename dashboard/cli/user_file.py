@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from trex_paxos.dashboard.cli.common import REFUSED, USAGE, end, say
+from trex_paxos.runtime.paths import exists, is_dir
 
 if TYPE_CHECKING:
     from trex_paxos.runtime.http.users import Password, User
@@ -28,12 +29,12 @@ def edited_users(given: Path) -> Iterator[dict[str, User]]:
     from trex_paxos.runtime.http.users import encode_users, read_users
 
     file = Path(os.path.realpath(given))
-    if is_stream(given) or not file.parent.is_dir():
+    if is_stream(given) or not is_dir(file.parent):
         end(USAGE, f"--users {given}: must be a regular file in a directory that exists")
     folder = os.open(file.parent, os.O_RDONLY)
     try:
         fcntl.flock(folder, fcntl.LOCK_EX)
-        before = file.stat() if file.exists() else None
+        before = file.stat() if exists(file) else None
         users = read_users(given) if before else {}
         yield users
         if len(data := encode_users(users)) > SETTINGS_BYTES_MAX:

@@ -51,6 +51,7 @@ from trex_paxos.listeners.reads import ListenerStatus
 from trex_paxos.listeners.sql.queries import QueryResult, SqlError
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
 from trex_paxos.runtime.cluster_file import ADMIN
+from trex_paxos.runtime.paths import is_dir, is_file
 from trex_paxos.runtime.portable import SOCKET_PATH_BYTES_MAX
 from trex_paxos.voters.client import Client, OutcomeUnknown, TrexError, Unavailable, connect
 
@@ -137,7 +138,7 @@ def demo(
             "the demo kills a voter and a member, so it needs 3, 5 or 7 --voters and at least "
             f"{MEMBERS_MIN} --members",
         )
-    if trace is not None and not trace.is_file():
+    if trace is not None and not is_file(trace):
         return _refused(1, f"there is no file {trace} to import")
     with tempfile.TemporaryDirectory(prefix="trex-demo-") as scratch:
         place = (directory if directory is not None else Path(scratch)).absolute()
@@ -158,7 +159,7 @@ def demo(
             return anyio.run(_Scenario(console, place, voters, members, trace, keep, store).run)
         except DemoFailedError as error:
             logs = place / LOGS_FOLDER
-            if directory is None and logs.is_dir():  # the rest of the folder is removed
+            if directory is None and is_dir(logs):  # the rest of the folder is removed
                 kept = tempfile.mkdtemp(prefix="trex-demo-logs-")
                 logs = shutil.copytree(logs, Path(kept), dirs_exist_ok=True)
             console.print(f"[red]{FAILED} {escape(str(error))}[/]")

@@ -36,6 +36,7 @@ from trex_paxos.dashboard.local import LOGS_FOLDER, TERMINATE_S, Child, LocalClu
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.logs import TextLines, log_line
 from trex_paxos.runtime.net.sockets import server_socket
+from trex_paxos.runtime.paths import exists
 from trex_paxos.runtime.process import BROKEN
 
 START_S: Final = 120.0
@@ -89,7 +90,7 @@ class DevCluster(LocalCluster):
         super().__init__(directory, voters or 1, name="dev")
         self.etcd = ""
         """The address of the etcd endpoint. Empty until :meth:`serving_etcd` is entered."""
-        self._is_new = not self.config_path.exists()
+        self._is_new = not exists(self.config_path)
         self.on_line = lambda name, line: log_line(LOG, line.rstrip(b"\n"), {"process": name})
         if self._is_new:
             self.config_path = directory / DRAFT_FILE
@@ -124,7 +125,7 @@ class DevCluster(LocalCluster):
         ``port``.
         """
         config = read_cluster(self.config_path)[0]
-        if not (self.credentials(ETCD) / CERTIFICATE_FILE).exists():
+        if not exists(self.credentials(ETCD) / CERTIFICATE_FILE):
             authority = read_authority(self.directory, config)
             authority.issue(Grant(ETCD, "writer"), self.credentials(ETCD))
         with socket.socket(type=socket.SOCK_DGRAM) as reserved:

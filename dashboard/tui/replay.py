@@ -57,6 +57,7 @@ from trex_paxos.listeners.source.network import Heard
 from trex_paxos.listeners.source.relay import Revoked
 from trex_paxos.listeners.store.database import Store
 from trex_paxos.runtime.aio.waker import Waker
+from trex_paxos.runtime.paths import exists
 
 GRID_MS: Final = 250
 """A replay groups delivered slots into events at multiples of this recorded time."""
@@ -376,7 +377,7 @@ async def open_replay(
     """
     read = await anyio.to_thread.run_sync(Recording, recording)
     header = read.header
-    if (directory / STORE_FILE).exists():
+    if exists(directory / STORE_FILE):
         raise ConfigError(
             f"{directory} holds the store of a listener: a replay needs a directory of its own"
         )

@@ -87,6 +87,15 @@ def unit_is(state: str, unit: str) -> bool:
     return subprocess.call(command, stdout=subprocess.DEVNULL, timeout=STEP_S) == 0
 
 
+def exists(path: Path) -> bool:
+    """Unlike ``Path.exists``, this raises after a disk error, so that nothing is overwritten."""
+    try:
+        path.stat()
+    except FileNotFoundError:
+        return False
+    return True
+
+
 def sync(*paths: Path) -> None:
     """Write all changes of the file systems of ``paths`` to the disk."""
     run("sync", "--file-system", *paths)
@@ -101,7 +110,7 @@ def write_whole(path: Path, text: str, mode: int = 0o644) -> None:
     with draft.open("w") as file:
         file.write(text)
         file.flush()
-        if path.is_file() and not path.is_symlink():
+        if exists(path) and path.is_file() and not path.is_symlink():
             old = path.stat()
             os.chown(draft, old.st_uid, old.st_gid)
             shutil.copystat(path, draft)
@@ -117,7 +126,7 @@ def is_masked(unit: str) -> bool:
     file or a link to /dev/null."""
     name = unit if unit.endswith((".service", ".timer")) else f"{unit}.service"
     files = (UNITS / name, UNITS / re.sub(r"@.*\.", "@.", name))
-    return any(file.exists() and not file.stat().st_size for file in files)
+    return any(exists(file) and not file.stat().st_size for file in files)
 
 
 def content_of(wheels: Path) -> set[tuple[str, int]]:
@@ -187,7 +196,7 @@ def set_up_system() -> None:
     for program in LINK.glob("bin/trex*"):
         script = COMMAND.format(cluster_file=CLUSTER_FILE, program=program)
         write_whole(COMMANDS / program.name, script, 0o755)
-    variables = VARIABLES.read_text().splitlines() if VARIABLES.exists() else []
+    variables = VARIABLES.read_text().splitlines() if exists(VARIABLES) else []
     if not any("TREX_CONFIG" in line for line in variables):
         write_whole(VARIABLES.resolve(), "\n".join([*variables, f"TREX_CONFIG={CLUSTER_FILE}", ""]))
     sync(UNITS, COMMANDS, VARIABLES)
@@ -260,7 +269,7 @@ def install(wheels: Path, units: list[str]) -> None:
     name = f"{version}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-"
     new = Path(tempfile.mkdtemp(prefix=name, dir=VERSIONS))
     new.chmod(0o755)
-    old = LINK.resolve() if LINK.exists() else None
+    old = LINK.resolve() if exists(LINK) else None
     try:
         add_user()
         build(new, wheels)
@@ -272,7 +281,7 @@ def install(wheels: Path, units: list[str]) -> None:
 
     # Reinstalling the same version must not discard the previous one, which a downgrade needs.
     is_repeated = content_of(wheels) == content_of(LINK / "wheel")
-    if is_repeated and (LINK / "previous").exists():
+    if is_repeated and exists(LINK / "previous"):
         (new / "previous").symlink_to((LINK / "previous").resolve())
     elif old is not None and not is_repeated:
         (new / "previous").symlink_to(old)

@@ -26,6 +26,7 @@ from trex_paxos.listeners.listener import Listener
 from trex_paxos.runtime.credentials import Credentials, etcd_hosts
 from trex_paxos.runtime.http.binding import Callers, allowed_host, is_local, listening
 from trex_paxos.runtime.http.credentials import Tls
+from trex_paxos.runtime.paths import exists, is_dir
 from trex_paxos.runtime.supervisor import Supervisor
 
 MODULE: Final = "trex_paxos.listeners.etcd"
@@ -122,7 +123,7 @@ def etcd_child(address: str, setup: EtcdSetup) -> Iterator[EtcdChild]:
 
 def check_writer(folder: Path, cluster: ClusterConfig) -> None:
     """Raise :class:`ConfigError` if ``folder`` has damaged credentials to write with."""
-    if (folder / CERTIFICATE_FILE).exists():
+    if exists(folder / CERTIFICATE_FILE):
         with suppress(ExpiredError, NotYetValidError):  # the child reports this, and only reads
             _credentials("--write-credentials", folder, cluster)
 
@@ -134,7 +135,7 @@ def etcd_tls(setup: EtcdSetup, sock: socket.socket) -> Tls | None:
     if setup.certificate is None and (is_local(sock) or setup.callers.is_insecure):
         return None
     given, option, client_ca = setup.certificate, "--etcd-certificate", setup.callers.client_ca
-    if given is not None and not given.is_dir():
+    if given is not None and not is_dir(given):
         own = Credentials(setup.credentials, setup.cluster.cluster_id_bytes)
         return Tls(own, given, "--etcd", client_ca)
     folder = given or setup.writer

@@ -23,7 +23,8 @@ from trex_paxos.core.cluster import JournalConfig
 from trex_paxos.listeners.sql.unix_socket import NotListeningError, PauseRequest, paused_store
 from trex_paxos.listeners.store.file import StoreError, finish_copy, lock_of
 from trex_paxos.listeners.store.space import reserve_beside
-from trex_paxos.runtime.durable import DRAFT_SUFFIX, exists, move_whole, sync_path, write_whole
+from trex_paxos.runtime.durable import DRAFT_SUFFIX, move_whole, sync_path, write_whole
+from trex_paxos.runtime.paths import exists, is_dir
 
 LOGS: Final = (".wal", ".wal.checkpoint", ".wal.recovery")
 """The suffixes of DuckDB's logs. A crash within a checkpoint leaves the last two."""
@@ -47,7 +48,7 @@ def save_store(
     for taken in (Path(f"{target}{suffix}") for suffix in ("", *LOGS)):
         if os.path.lexists(taken):  # DuckDB would replay another database's log into the copy
             raise _taken(taken)
-    if not target.parent.is_dir():
+    if not is_dir(target.parent):
         raise StoreError(
             f"the directory {target.parent} does not exist. Create it, or choose another path"
         )

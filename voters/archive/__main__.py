@@ -50,9 +50,9 @@ from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.cluster_file import credentials_folder, read_cluster
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.durable import exists
 from trex_paxos.runtime.http.binding import Site
 from trex_paxos.runtime.logs import log_to_stderr
+from trex_paxos.runtime.paths import exists
 from trex_paxos.runtime.supervisor import reporter, say_ready, watch_owner
 from trex_paxos.voters.archive.answers import Archive
 from trex_paxos.voters.archive.ports import Ports

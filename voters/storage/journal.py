@@ -62,7 +62,8 @@ from trex_paxos.core.wire.frames import (
 )
 from trex_paxos.core.wire.messages import NO_BALLOT
 from trex_paxos.runtime.aio.green_threads import SimpleQueue
-from trex_paxos.runtime.durable import SECTOR_BYTES, exists
+from trex_paxos.runtime.durable import SECTOR_BYTES
+from trex_paxos.runtime.paths import is_dir
 from trex_paxos.runtime.portable import Wakeup
 from trex_paxos.voters.storage.disk import Disk, naming, write_all
 from trex_paxos.voters.storage.segments import (
@@ -836,9 +837,7 @@ def _survey(
     voter: int,
     slot: int,
 ) -> Survey:
-    numbers = (
-        segment_numbers(disk.names(directory)) if exists(directory) and directory.is_dir() else []
-    )
+    numbers = segment_numbers(disk.names(directory)) if is_dir(directory) else []
     head = _reader(partial(disk.read_start, size_bytes=HEAD_BYTES), directory)
     return survey(numbers, read, cluster_id, voter, directory, snapshot_slot=slot, read_head=head)
 

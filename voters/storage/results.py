@@ -31,7 +31,8 @@ from typing import Final
 from zlib import crc32
 
 from trex_paxos.runtime.aio.disk_calls import DiskPoll, StalledError, ask_disk
-from trex_paxos.runtime.durable import exists, write_whole
+from trex_paxos.runtime.durable import write_whole
+from trex_paxos.runtime.paths import is_dir
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.disk import Disk, write_all
 
@@ -184,9 +185,7 @@ class ResultFiles:
         return [(int(name), self._folder / name) for name in self._names() if name.isdecimal()]
 
     def _names(self) -> list[str]:
-        return (
-            self._disk.names(self._folder) if exists(self._folder) and self._folder.is_dir() else []
-        )
+        return self._disk.names(self._folder) if is_dir(self._folder) else []
 
     def _write_notes(self) -> None:
         try:

@@ -12,6 +12,7 @@ from repair import files, server, ssh, trex
 from repair.console import RepairError, say, to_do
 from repair.on_server.followers import list_backups
 from repair.on_server.host import BACKUPS
+from repair.on_server.paths import exists
 
 FETCHED: Final = files.HOME / "fetched.backup"
 LIST_S: Final = 60
@@ -23,7 +24,7 @@ def fetch_backup(name: str | None) -> None:
     """Copy the newest intact backup, or the one called ``name``, to ~/trex/fetched.backup."""
     draft = files.HOME / ".fetching.backup"
     download(name, draft, timeout_s=None)  # the way to get a large backup over a slow link
-    if FETCHED.exists() and not filecmp.cmp(draft, FETCHED, shallow=False):
+    if exists(FETCHED) and not filecmp.cmp(draft, FETCHED, shallow=False):
         files.set_aside(FETCHED)
     files.rename(draft, FETCHED)
     trex.run("snapshot", "verify", FETCHED)

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from repair import files
 from repair.console import RepairError
+from repair.on_server.paths import exists
 
 PATH: Final = files.CLUSTER / "cluster.toml"
 _ON_ANY_MACHINE: Final = ("0.0.0.0", "::", "[::]", "127.0.0.1", "[::1]", "localhost", "unix")
@@ -83,7 +84,7 @@ class ClusterFile:
     @classmethod
     def read(cls, path: Path = PATH) -> ClusterFile:
         """Read a file, by default the operator's."""
-        if not path.exists():
+        if not exists(path):
             raise RepairError(f"{path} is missing. Put your copy of {path.parent} back.")
         return cls(path.read_text(encoding="utf-8-sig"))
 

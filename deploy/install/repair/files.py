@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from repair.console import RepairError, say
 from repair.on_server.aside import dated_name
+from repair.on_server.paths import exists
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
@@ -57,7 +58,7 @@ def write(path: Path, text: str) -> None:
 
 def set_aside(path: Path) -> None:
     """Give ``path`` a dated name, if it exists."""
-    if path.exists():
+    if exists(path):
         target = dated_name(path.parent, path.name)
         rename(path, target)
         say(f"{path} is now {target}.")
@@ -74,7 +75,7 @@ def switch_cluster(new: Path) -> None:
 
 def finish_switch() -> None:
     """Take the last step of :func:`switch_cluster`, if an interruption has left it undone."""
-    if NEXT_CLUSTER.exists() and not CLUSTER.exists():
+    if exists(NEXT_CLUSTER) and not exists(CLUSTER):
         rename(NEXT_CLUSTER, CLUSTER)
 
 

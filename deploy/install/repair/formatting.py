@@ -7,13 +7,14 @@ from repair.cluster_file import ClusterFile, Voter
 from repair.console import say
 from repair.machines import Delivery
 from repair.on_server import voter as steps
+from repair.on_server.paths import exists
 from repair.ssh import take_step
 
 
 def format_voter(cluster: ClusterFile, voter: Voter, *, keeps_record: bool = False) -> None:
     """Set aside whatever the voter had before, and format it. With ``keeps_record``, the server
     notes how to undo this."""
-    host, has_seed = voter.host, files.LIFE_SEED.exists()
+    host, has_seed = voter.host, exists(files.LIFE_SEED)
     server.install_if_needed(host)
     say(f"Formatting voter {voter.id} on {host}.")
     neighbours = [each.id for each in cluster.voters.values() if each.host == host]

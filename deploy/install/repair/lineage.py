@@ -7,6 +7,7 @@ from typing import Final
 
 from repair import files
 from repair.on_server.host import cluster_id_in
+from repair.on_server.paths import exists
 
 _PREDECESSORS: Final = "predecessors"
 """A file in the cluster's directory with one id per line, newest first. ``trex-recover`` has the
@@ -22,10 +23,10 @@ def _set_aside() -> list[Path]:
 
 def predecessors() -> list[str]:
     """The ids of the clusters that recoveries have replaced with this one, newest first."""
-    if (path := files.CLUSTER / _PREDECESSORS).exists():
+    if exists(path := files.CLUSTER / _PREDECESSORS):
         return path.read_text().split()
     # Version 0.13.0 wrote no list, but it set the directory of each replaced cluster aside.
-    directories = _set_aside() if files.LIFE_SEED.exists() else ()
+    directories = _set_aside() if exists(files.LIFE_SEED) else ()
     return [each for each in map(cluster_id_in, directories) if each]
 
 

@@ -17,6 +17,7 @@ from repair import files, trex
 from repair.cluster_file import Voter
 from repair.console import RepairError, say, to_do
 from repair.on_server.host import VOTER_NAME
+from repair.on_server.paths import exists, is_dir
 
 PATH: Final = files.HOME / "machines"
 _HEADING: Final = (
@@ -44,7 +45,7 @@ def _create() -> None:
     usual = (
         [Delivery(app, "trex", "listener"), Delivery(app, "trex-backup", "backup")] if app else []
     )
-    issued = [each for each in usual if (files.CREDENTIALS / each.name).exists()]
+    issued = [each for each in usual if exists(files.CREDENTIALS / each.name)]
     files.write(PATH, _HEADING + "".join(map(_line, issued)))
 
 
@@ -58,7 +59,7 @@ def _parse(line: str) -> Delivery | None:
 
 def read() -> list[Delivery]:
     """The list. A later line replaces an earlier one for the same host and credentials."""
-    if not PATH.exists():
+    if not exists(PATH):
         _create()
     parsed = filter(None, map(_parse, PATH.read_text(encoding="utf-8-sig").splitlines()))
     return list({(each.host, each.name): each for each in parsed}.values())
@@ -124,5 +125,5 @@ def _forget(hosts: set[str]) -> None:
 def unrecorded() -> list[str]:
     """The names of the credentials for which the list has no machine."""
     known = {"admin", *(each.name for each in read())}
-    names = sorted(path.name for path in files.CREDENTIALS.iterdir() if path.is_dir())
+    names = sorted(path.name for path in files.CREDENTIALS.iterdir() if is_dir(path))
     return [name for name in names if name not in known and not VOTER_NAME.fullmatch(name)]

@@ -29,6 +29,7 @@ from repair.console import (
 )
 from repair.on_server.aside import dated_name
 from repair.on_server.journal import lack_of_space
+from repair.on_server.paths import is_dir
 from repair.plans import ORIGIN, RECOVERY, Origin, Recovery
 from repair.remains import Remains
 
@@ -190,7 +191,7 @@ class Attempt:
     """The first half of a recovery. ``objections`` gives the command's own reasons to refuse."""
 
     def __init__(self, request: Request, objections: Callable[[Remains], list[Refusal]]) -> None:
-        if not (authority := files.CLUSTER / "authority").is_dir():
+        if not is_dir(authority := files.CLUSTER / "authority"):
             raise RepairError(
                 f"{authority} is missing. Put your offline copy there. If you have none, follow "
                 "docs/recovery.md#recover-by-hand."

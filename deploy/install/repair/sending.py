@@ -12,6 +12,7 @@ from repair.console import RepairError, refuse_unless_confirmed, say, to_do
 from repair.machines import Delivery
 from repair.on_server import followers, journal
 from repair.on_server.host import ETC
+from repair.on_server.paths import exists
 from repair.plans import ADDED, Origin, Recovery
 
 RESTART_APPLICATIONS: Final = (
@@ -70,7 +71,7 @@ def _require_harmless(host: str, cluster: ClusterFile) -> None:
 def switch_over(hosts: Sequence[str]) -> None:
     """Move machines that missed a recovery to the new cluster."""
     cluster = ClusterFile.read()
-    if not files.LIFE_SEED.exists():
+    if not exists(files.LIFE_SEED):
         raise RepairError("This cluster has never been restored. To update machines, use send_all.")
     checks.require_current_keys(cluster, checks.working_cluster(cluster, cluster.voters).voting)
     deliveries = [each for each in machines.deliverable() if each.host in hosts]

@@ -23,7 +23,17 @@ _NEEDS_PYTHON: Final = (
     "command -v python3 > /dev/null || "
     "{ apt-get update && apt-get install -y python3; } < /dev/null >&2"
 )
-_MODULES: Final = ("host", "reply", "aside", "journal", "voter", "followers", "delivery", "entry")
+_MODULES: Final = (
+    "paths",
+    "host",
+    "reply",
+    "aside",
+    "journal",
+    "voter",
+    "followers",
+    "delivery",
+    "entry",
+)
 """The modules of ``on_server``. Each imports only earlier ones."""
 _LOADER: Final = """
 import json, sys, types

@@ -15,6 +15,7 @@ from repair import checks, files, machines, sending, server, ssh, trex
 from repair.cluster_file import ClusterFile, Voter
 from repair.console import Refusal, RepairError, refuse_unless_confirmed, say, to_do
 from repair.formatting import format_voter
+from repair.on_server.paths import exists
 from repair.plans import ADDED, Added
 
 FEWEST_VOTERS: Final = 3
@@ -168,7 +169,7 @@ def add_voters(hosts: Sequence[str], *, asks: bool) -> None:
 
     joining = [(voter, plan) for voter, plan in added if voter.id not in status.hosts]
     for voter, plan in joining:
-        if not (files.CREDENTIALS / voter.name / "node.pem").exists():
+        if not exists(files.CREDENTIALS / voter.name / "node.pem"):
             trex.rows("cert", "issue", "--role", "voter", voter.name)
         files.save_plan(f"add-{voter.host}", plan)
     for voter, plan in joining:
@@ -208,7 +209,7 @@ def remove_voters(numbers: Sequence[int], *, asks: bool) -> None:
             hosts[number] = plan.host
         elif status.hosts.get(number):
             hosts[number] = status.hosts[number]
-        elif not (files.CREDENTIALS / f"voter-{number}").exists():
+        elif not exists(files.CREDENTIALS / f"voter-{number}"):
             cluster.voter(number)  # it never was a voter, so this raises
     remaining = len(cluster.voters.keys() - set(numbers))
     if not remaining:

@@ -28,6 +28,7 @@ from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.render.options import RenderError
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.http.binding import listening
+from trex_paxos.runtime.paths import exists, is_dir
 
 
 def check_agent(file: Path, held_port: str | None) -> Settings:
@@ -69,8 +70,8 @@ def check_agent(file: Path, held_port: str | None) -> Settings:
     # The agent does without a store that it may not use. So that must not block each reload.
     is_new_store = str(settings.store) != os.environ.get(STORE_VARIABLE)
     if settings.store and held_port is not None and is_new_store:
-        nearest = next(each for each in (settings.store, *settings.store.parents) if each.exists())
-        if not (nearest.is_dir() and os.access(nearest, os.W_OK)):
+        nearest = next(each for each in (settings.store, *settings.store.parents) if exists(each))
+        if not (is_dir(nearest) and os.access(nearest, os.W_OK)):
             raise ConfigError(f"{place('store')}: {nearest} is not a writable directory")
     return settings
 
@@ -86,7 +87,7 @@ def warnings_of(path: Path, settings: Settings) -> Iterator[Finding]:
                 "cached DNS response can point to a server that has stopped. Lower ttl, or raise "
                 "linger"
             )
-    if path.is_dir() and not settings.has_tables():
+    if is_dir(path) and not settings.has_tables():
         yield Finding(
             f"no *.toml file in {path} has a table, so the agent would register no members and "
             "render no files. Check the directory and the names of its files"

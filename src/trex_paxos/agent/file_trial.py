@@ -34,6 +34,7 @@ from trex_paxos.render.target import beside, on_disk, recorded_rings
 from trex_paxos.render.template import Facts, load_template
 from trex_paxos.render.turns import SharedCommand, Turns
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
+from trex_paxos.runtime.paths import exists, is_file
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.listener import Listener
@@ -156,7 +157,7 @@ class _Draft:
 
     def __init__(self, to: Path) -> None:
         self._file = Path(os.path.realpath(to))
-        if self._file.exists() and not self._file.is_file():
+        if exists(self._file) and not is_file(self._file):
             raise OSError("it is not a regular file")
         self.path: Final = beside(self._file, "try")
         self._writing = threading.Lock()

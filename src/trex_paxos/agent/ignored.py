@@ -13,6 +13,7 @@ from trex_paxos.agent.reading import errors_at, files_of, read_settings
 from trex_paxos.agent.settings import Settings
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.files import read_regular
+from trex_paxos.runtime.paths import is_dir
 
 ADVICE: Final = "Rename it to NAME.toml, or to NAME.disabled if the agent should ignore it"
 _MISNAMED: Final = re.compile(r"\.(toml|tml|tmol|toml\.txt)[. ]*$", re.IGNORECASE)
@@ -27,7 +28,7 @@ def ignored_files(path: Path, settings: Settings) -> Iterator[tuple[Path, set[st
     """Each such file, if ``path`` is a folder, with its tables, such as "members.web"."""
     with errors_at(str(path)):
         read = files_of(path)
-        others = sorted(set(path.iterdir()) - set(read)) if path.is_dir() else []
+        others = sorted(set(path.iterdir()) - set(read)) if is_dir(path) else []
     files = settings.files.values()
     used = {os.path.realpath(each) for file in files for each in (file.template, file.to)}
     for file in others:

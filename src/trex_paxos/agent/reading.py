@@ -34,6 +34,7 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.request_errors import Rejected
 from trex_paxos.core.stream.roster import NAME_BYTES_MAX
 from trex_paxos.runtime.files import how_to_read, read_regular, text_of
+from trex_paxos.runtime.paths import is_dir
 from trex_paxos.voters.client.holding.options import seconds_in
 from trex_paxos.voters.client.holding.probes import parse_url
 
@@ -76,7 +77,7 @@ def default_name() -> str:
 
 def files_of(path: Path) -> list[Path]:
     """The files that the agent of ``path`` reads."""
-    if path.is_dir():  # editors keep their drafts and locks in hidden files
+    if is_dir(path):  # editors keep their drafts and locks in hidden files
         return [each for each in sorted(path.iterdir()) if each.match("[!.]*.toml")]
     return [path]
 

@@ -22,6 +22,7 @@ from trex_paxos.core.engine.records import REPLACE_IT
 from trex_paxos.core.engine.values import EngineStorageError
 from trex_paxos.engine.storage import ShortenedError
 from trex_paxos.runtime.aio.forks import keep_from_children, why_not_here
+from trex_paxos.runtime.paths import exists
 
 IN_USE: Final = (
     "Only one engine can use a storage at a time. Stop the other engine, or close its storage"
@@ -73,7 +74,7 @@ class LockFile:
 def other_owner(path: Path) -> os.stat_result | None:
     """If root runs another user's storage, the file's status. New files must be that user's too,
     who could otherwise not start again."""
-    found = path.stat() if os.geteuid() == 0 and path.exists() else None
+    found = path.stat() if os.geteuid() == 0 and exists(path) else None
     return found if found and found.st_uid else None
 
 

@@ -19,6 +19,7 @@ from trex_paxos.runtime.credentials import etcd_hosts
 from trex_paxos.runtime.net.own_network import way_to_voters
 from trex_paxos.runtime.net.resolver import addresses_of
 from trex_paxos.runtime.net.sockets import interfaces
+from trex_paxos.runtime.paths import is_dir
 
 
 def place_of(setup: EtcdSetup, ip: str, port: int, *, is_tls: bool) -> EndpointPlace:
@@ -53,7 +54,7 @@ def group_of(place: EndpointPlace, grant: Grant | None) -> int:
 
 def _certified(certificate: Path, ip: str) -> str:
     """The host of ``certificate`` that leads to ``ip``, and to no other machine; "" if none."""
-    file = certificate / CERTIFICATE_FILE if certificate.is_dir() else certificate
+    file = certificate / CERTIFICATE_FILE if is_dir(certificate) else certificate
     hosts = etcd_hosts(file.parent, file.name, any_key=True) or ()
     if ip in hosts:
         return ip

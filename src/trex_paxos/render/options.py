@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
 
+from trex_paxos.runtime.paths import exists
+
 BLIND_CHECK: Final = (
     "--check does not mention $TREX_FILE, which is the path of the new file. Checking the old file "
     'instead would let invalid text in, and then reject the correction. Pass "$TREX_FILE" to the '
@@ -69,7 +71,7 @@ class FileOptions:
         for flag, command in (("--check", self.check), ("--then", self.then)):
             if command is not None and not command.strip():
                 return self.spell(f"{flag} is empty. Specify a command, or omit {flag}")
-        if self.to.exists() and self.template.exists() and self.to.samefile(self.template):
+        if exists(self.to) and exists(self.template) and self.to.samefile(self.template):
             return self.spell("--to is the template itself. Choose a different output file")
         return ""
 

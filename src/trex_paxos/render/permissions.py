@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from trex_paxos.runtime.durable import write_whole
+from trex_paxos.runtime.paths import is_file
 from trex_paxos.runtime.portable import acl_of
 
 MODE_WITH_KEYS: Final = 0o640
@@ -25,7 +26,7 @@ class Permissions(NamedTuple):
 
 def permissions_of(file: Path) -> Permissions | None:
     """None if ``file`` does not exist. This blocks, and raises ``OSError``."""
-    return Permissions(file.stat(), acl_of(file)) if file.is_file() else None
+    return Permissions(file.stat(), acl_of(file)) if is_file(file) else None
 
 
 def write_draft(

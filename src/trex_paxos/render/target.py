@@ -40,6 +40,7 @@ from trex_paxos.render.turns import SharedCommand, Turns
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.disk_calls import DiskCall
 from trex_paxos.runtime.durable import move_whole, only_writers_draft, sync_path, write_whole
+from trex_paxos.runtime.paths import exists, is_file
 from trex_paxos.runtime.portable import sync_file, try_lock
 
 STOP_S: Final = 3.0
@@ -72,7 +73,7 @@ def beside(file: Path, suffix: str) -> Path:
 def recorded_rings(file: Path) -> Rings:
     """The rings from which ``file`` was last rendered, as far as known. This blocks."""
     with suppress(OSError, ValueError):
-        if (record := beside(file, "rings")).is_file():
+        if is_file(record := beside(file, "rings")):
             json = record.read_bytes().removeprefix(b"#").replace(b"\n#", b"\n")
             return msgspec.json.decode(json, type=dict[str, list[NodeMember]])
     return {}
@@ -108,7 +109,7 @@ class TargetFile:
             raise
 
     def _find_file(self) -> Path:
-        if self.path.exists() and not self.path.is_file():
+        if exists(self.path) and not is_file(self.path):
             raise FileExistsError(errno.EEXIST, "it is not a regular file")
         return Path(os.path.realpath(self.path))  # so a symbolic link stays a link
 
@@ -133,7 +134,7 @@ class TargetFile:
         record, drafts = self._beside("rings"), [self._draft, self._beside("try")]
         unwanted = [*drafts, *map(only_writers_draft, [*drafts, record])]
         try:
-            if record.is_file() and not (text := record.read_bytes()).startswith(b"#"):
+            if is_file(record) and not (text := record.read_bytes()).startswith(b"#"):
                 self._write_record(text)
         except OSError, ValueError:  # it is damaged, or the disk is full
             unwanted.append(record)
@@ -205,7 +206,7 @@ class TargetFile:
     def read(self) -> bytes | None:
         """The file's text, or None if it cannot be read. This blocks."""
         with suppress(OSError):
-            return self.path.read_bytes() if self.path.is_file() else None
+            return self.path.read_bytes() if is_file(self.path) else None
         return None
 
     def _follow_path(self) -> None:
@@ -259,7 +260,7 @@ class TargetFile:
         try:
             move_whole(self._draft, self._file)
         except OSError:
-            if self._draft.exists():  # the file is unchanged
+            if exists(self._draft):  # the file is unchanged
                 self._set_owed(is_owed=was_owed)
             raise
 

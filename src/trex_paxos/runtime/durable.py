@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
+from trex_paxos.runtime.paths import exists, is_file
 from trex_paxos.runtime.portable import acl_of, set_acl, sync_data, sync_file
 
 SECTOR_BYTES: Final = 512
@@ -100,9 +101,9 @@ def write_whole(
     few seconds and that no start reads. Raises ``FileExistsError`` if ``path`` is something else
     than a regular file.
     """
-    if path.exists() and not path.is_file():
+    if exists(path) and not is_file(path):
         raise FileExistsError(errno.EEXIST, "it exists, but is not a regular file", str(path))
-    if like is not None and acl is None and path.exists():
+    if like is not None and acl is None and exists(path):
         acl = acl_of(path)
     draft = only_writers_draft(path) if only_writer else _draft(path, f".{os.urandom(4).hex()}")
     try:
@@ -162,7 +163,7 @@ def move_whole(old: Path, new: Path) -> None:
 def make_folder(path: Path, mode: int = 0o777) -> None:
     """Create a folder and any missing parents, and sync them. A power cut could otherwise take away
     a new folder together with all the synced files inside."""
-    missing = [each for each in (path, *path.parents) if not each.exists()]
+    missing = [each for each in (path, *path.parents) if not exists(each)]
     path.mkdir(mode, parents=True, exist_ok=True)
     for each in missing:
         sync_path(each.parent)
@@ -175,13 +176,3 @@ def sync_path(path: Path) -> None:
         sync_file(descriptor)
     finally:
         os.close(descriptor)
-
-
-def exists(path: Path) -> bool:
-    """True if ``path`` exists. Raises ``OSError`` if that is unknown. ``Path.exists`` would return
-    False after a disk error or without permission, and stored data would then look missing."""
-    try:
-        path.stat()
-    except FileNotFoundError, NotADirectoryError:
-        return False
-    return True

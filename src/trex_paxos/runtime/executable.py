@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.runtime.paths import exists
 
 
 class NoInterpreterError(OSError, BaseTrexError):
@@ -29,7 +30,7 @@ def python_executable() -> str:
     if path.name and not _embeds_python(path):
         return sys.executable
     found = Path(sys.prefix, "bin", "python{}.{}".format(*sys.version_info))
-    if not found.exists():
+    if not exists(found):
         raise NoInterpreterError(
             f"sys.executable ({sys.executable!r}) is not Python, and {found} does not exist. Set "
             "sys.executable to the interpreter of the environment in which TRex is installed"

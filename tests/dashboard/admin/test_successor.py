@@ -241,6 +241,14 @@ def test_the_old_cluster_may_be_named_by_its_file_or_its_authority(old):
         assert successor.read_old(place).config == old.config
 
 
+def test_revocations_that_cannot_be_read_are_not_dropped(old):
+    revoked = old.base / "authority" / "revoked.json"
+    revoked.unlink(missing_ok=True)
+    revoked.symlink_to(revoked)  # a loop fails even for root
+    with pytest.raises(ConfigError, match=r"revoked\.json"):
+        successor.read_old(old.base)
+
+
 def test_an_application_goes_on_after_a_restore_and_a_revoked_one_does_not(tmp_path, monkeypatch):
     monkeypatch.setattr("trex_paxos.dashboard.cli.commands.cluster.OLD_S", SOON_S)
     monkeypatch.setattr("trex_paxos.dashboard.health.gather.revoked.ASK_S", SOON_S)

@@ -20,6 +20,14 @@ STOPPED = "runtime/test_stop_iteration.py::test_the_task_that_waits_gets_an_erro
 
 MUTANTS = (
     one(
+        "paths-take-an-error-for-a-missing-file",
+        "stored data that cannot be examined does not look missing",
+        "src/trex_paxos/runtime/paths.py",
+        "    except FileNotFoundError, NotADirectoryError:\n",
+        "    except OSError:\n",
+        "runtime/test_paths.py::test_an_error_is_not_taken_for_a_missing_file",
+    ),
+    one(
         "portable-sync-stays-in-the-drive",
         "where there is F_FULLFSYNC, a sync uses it",
         PORTABLE,

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from repair.on_server.host import output, say, sync
+from repair.on_server.paths import matching
 
 Rename = Callable[[Path, Path], object]
 
@@ -27,8 +28,7 @@ def is_mount_point(path: Path) -> bool:
 
 def contents(directory: Path) -> list[Path]:
     """What is in ``directory``, which need not exist."""
-    found = directory.iterdir() if directory.is_dir() else ()
-    return sorted(path for path in found if path.name != "lost+found")
+    return [path for path in matching(directory, "*") if path.name != "lost+found"]
 
 
 def move_into_subdirectory(

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from repair.on_server.aside import empty, move_into_subdirectory
 from repair.on_server.host import BACKUPS, DATA, ETC, cluster_id_in, enabled, run, sync
+from repair.on_server.paths import exists, matching
 from repair.on_server.reply import chunks_of
 
 
@@ -21,13 +22,13 @@ def leave_old_cluster(cluster_id: str) -> None:
     marker = ETC / "switched-to"  # so that a repetition leaves the new cluster's files alone
     # Until the new cluster file arrives, a reboot makes the listeners create old stores again.
     has_new_file = cluster_id_in(ETC) == cluster_id
-    if has_new_file and marker.exists() and marker.read_text() == cluster_id:
+    if has_new_file and exists(marker) and marker.read_text() == cluster_id:
         return
     for unit in enabled("trex-listener@"):
         empty(DATA / f"listener-{unit.partition('@')[2].removesuffix('.service')}")
     empty(DATA / "agent")
     # trex-backup would count these among its own backups, and prune them.
-    move_into_subdirectory(BACKUPS, sorted(BACKUPS.glob("trex-*.backup")), "backups")
+    move_into_subdirectory(BACKUPS, matching(BACKUPS, "trex-*.backup"), "backups")
     sync(BACKUPS)
     marker.write_text(cluster_id)
     sync(ETC)
@@ -46,8 +47,8 @@ def join_new_cluster() -> bool:
 
 def list_backups() -> list[str]:
     """The hourly backups, including those that a recovery has set aside."""
-    paths = (*BACKUPS.glob("trex-*.backup"), *BACKUPS.glob("old-*/trex-*.backup"))
-    return [str(path) for path in paths]
+    directories = (BACKUPS, *matching(BACKUPS, "old-*"))
+    return [str(path) for each in directories for path in matching(each, "trex-*.backup")]
 
 
 def read_file(path: str) -> Iterator[bytes]:

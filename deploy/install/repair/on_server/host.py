@@ -10,6 +10,8 @@ from pathlib import Path
 from subprocess import DEVNULL
 from typing import Final
 
+from repair.on_server.paths import exists
+
 ETC: Final = Path("/etc/trex")
 DATA: Final = Path("/var/lib/trex")
 BACKUPS: Final = Path("/var/lib/trex-backup")
@@ -42,7 +44,7 @@ def output(*command: str | Path) -> str:
 
 def sync(*paths: Path) -> None:
     """Flush the file systems that hold ``paths``."""
-    if existing := [path for path in paths if path.exists()]:
+    if existing := [path for path in paths if exists(path)]:
         run("sync", "--file-system", *existing)
 
 

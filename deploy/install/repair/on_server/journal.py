@@ -18,6 +18,7 @@ from subprocess import DEVNULL, PIPE
 from typing import Any, Final
 
 from repair.on_server.host import ETC, UNITS, output
+from repair.on_server.paths import exists, matching
 from repair.on_server.reply import chunks_of
 
 TREX: Final = "/usr/local/bin/trex"
@@ -84,21 +85,24 @@ def is_running(voter: int, journal: Path) -> bool:
 
 def is_installed() -> bool:
     """True if this server has a version of TRex that runs."""
-    return (UNITS / "trex-voter@.service").exists() and bool(output(VOTER, "--version"))
+    return exists(UNITS / "trex-voter@.service") and bool(output(VOTER, "--version"))
 
 
 def journal_elsewhere(text: str, voter: int) -> str:
     """The voter's journal, if the cluster file ``text`` gives the voter other directories."""
     own, sent = directories(_text_in_use(text, voter), voter), directories(text, voter)
     is_same = [path.resolve() for path in own] == [path.resolve() for path in sent]
-    return "" if is_same or not any(own[1].glob("*.journal")) else str(own[1])
+    return "" if is_same or not matching(own[1], "*.journal") else str(own[1])
 
 
 def examine(text: str, voter: int) -> dict[str, object]:
     """What a voter has on its disk, as ``server.Journal`` describes it."""
     text = _text_in_use(text, voter)
     directory, journal = directories(text, voter)
-    snapshots = sorted((directory / "snapshots").glob("[0-9]" * 16 + ".snapshot"))
+    try:
+        snapshots = matching(directory / "snapshots", "[0-9]" * 16 + ".snapshot")
+    except OSError:  # a failed disk must not block the recovery
+        snapshots = []
     state, slot = _journal_state(text, voter, directory, journal)
     return {"state": state, "slot": slot, "snapshots": list(map(str, snapshots))}
 
@@ -114,9 +118,12 @@ def examine_old(voter: int) -> dict[str, object] | None:
 
 
 def _journal_state(text: str, voter: int, directory: Path, journal: Path) -> tuple[str, int]:
-    if not any(journal.glob("*.journal")):
-        return "missing", 0
-    if (directory / "FENCED").exists():
+    try:
+        if not matching(journal, "*.journal"):
+            return "missing", 0
+        if exists(directory / "FENCED"):
+            return "unusable", 0
+    except OSError:
         return "unusable", 0
     if is_running(voter, journal):
         return "running", 0
@@ -158,7 +165,7 @@ def lack_of_space(text: str, voter: int, seed_bytes: int) -> list[tuple[str, int
     needed: Counter[Path] = Counter()
     disks: dict[int, Path] = {}
     for path, size in ((directory, seed_bytes), (journal, NEW_JOURNAL_BYTES), (ETC, seed_bytes)):
-        existing = next(each for each in (path, *path.parents) if each.exists())
+        existing = next(each for each in (path, *path.parents) if exists(each))
         needed[disks.setdefault(existing.stat().st_dev, existing)] += size
     rows = ((str(path), shutil.disk_usage(path).free, size) for path, size in needed.items())
     return [(path, free, size) for path, free, size in rows if free < size]

@@ -26,6 +26,7 @@ from repair.on_server.host import (
     sync,
 )
 from repair.on_server.journal import VOTER, directories, is_running
+from repair.on_server.paths import exists, is_dir, matching
 
 _REPLACED: Final = ("credentials", "life.seed", "cluster.toml")
 """What a recovery overwrites in /etc/trex. The cluster file is put back last."""
@@ -41,7 +42,7 @@ def stop_voter(voter: int, disables: bool) -> bool:
     if the voter was running."""
     unit = f"trex-voter@{voter}"
     was_running = output("systemctl", "is-active", unit) == "active"
-    if (UNITS / "trex-voter@.service").exists():
+    if exists(UNITS / "trex-voter@.service"):
         run("systemctl", *(("disable", "--now") if disables else ("stop",)), unit)
         sync(UNITS)
     return was_running
@@ -61,7 +62,7 @@ def clear_voter(text: str, voter: int, neighbours: list[int], keeps_record: bool
     for each in sorted((set(enabled_voters()) - set(neighbours)) | {voter}):
         stop_voter(each, disables=True)
     _, journal = directories(text, voter)
-    if journal.is_dir() and is_running(voter, journal):
+    if is_dir(journal) and is_running(voter, journal):
         raise StepError(f"Voter {voter} is running outside of its systemd unit. Stop it.")
     if contents(journal) and is_mount_point(journal):
         # A journal's directory must be empty, so the old files cannot stay on that disk.
@@ -74,7 +75,7 @@ def clear_voter(text: str, voter: int, neighbours: list[int], keeps_record: bool
         _create(record)
     # After the first clearing, the directories hold only the new cluster's data.
     cleared = record / f"cleared-{voter}"
-    is_recorded = keeps_record and record.exists() and not cleared.exists()
+    is_recorded = keeps_record and exists(record) and not exists(cleared)
     _empty_both(text, voter, _recording(record) if is_recorded else Path.rename)
     if is_recorded:
         cleared.touch()
@@ -93,11 +94,11 @@ def _record(text: str) -> Path:
 
 
 def _create(record: Path) -> None:
-    if not record.exists():
+    if not exists(record):
         draft = record.with_suffix(".draft")
         shutil.rmtree(draft, ignore_errors=True)
         draft.mkdir(0o700)
-        if kept := [ETC / name for name in _REPLACED if (ETC / name).exists()]:
+        if kept := [ETC / name for name in _REPLACED if exists(ETC / name)]:
             run("cp", "--archive", "--dereference", *kept, draft)
         sync(draft)
         draft.rename(record)
@@ -126,25 +127,25 @@ def format_voter(text: str, voter: int, has_seed: bool) -> None:
 
 def can_put_back(text: str) -> bool:
     """False if the server has the new cluster file ``text``, but no record of what it replaced."""
-    return _record(text).exists() or cluster_id_in(ETC) != tomllib.loads(text)["cluster_id"]
+    return exists(_record(text)) or cluster_id_in(ETC) != tomllib.loads(text)["cluster_id"]
 
 
 def put_back(text: str) -> None:
     """Undo what the recovery with the cluster file ``text`` has done to this server's files."""
-    if not (record := _record(text)).exists():
+    if not exists(record := _record(text)):
         return
-    for cleared in record.glob("cleared-*"):
+    for cleared in matching(record, "cleared-*"):
         _empty_both(text, int(cleared.name.partition("-")[2]), Path.rename)
         cleared.unlink()
         sync(record)
     renames = record / "renames"
-    for line in reversed(renames.read_text("utf-8").splitlines() if renames.exists() else ()):
+    for line in reversed(renames.read_text("utf-8").splitlines() if exists(renames) else ()):
         source, target = map(Path, json.loads(line))
-        if target.exists():
+        if exists(target):
             target.rename(source)
             sync(source)
     for name in _REPLACED:
-        if (record / name).exists():
+        if exists(record / name):
             options = ("--archive", "--no-target-directory", "--remove-destination")
             run("cp", *options, record / name, (ETC / name).resolve())
         elif name != "credentials":

@@ -19,6 +19,7 @@ from trex_paxos.dashboard.fmt import visible
 from trex_paxos.etcd.importer.roles import differences_of, map_user, read_etcd_users
 from trex_paxos.etcd.importer.source import EtcdAccess, EtcdError, EtcdSource
 from trex_paxos.runtime.http.users import User, read_users
+from trex_paxos.runtime.paths import exists, is_dir
 
 PASSWORD_TRIES: Final = 3
 _T = TypeVar("_T")
@@ -28,7 +29,7 @@ def move_users(access: EtcdAccess, file: Path, *, dry_run: bool) -> None:
     """Write etcd's users to ``file``, unless this is a ``dry_run``. An existing file is only
     compared. Say on stderr which rights the file cannot express.
     """
-    if not file.parent.is_dir():  # before anybody types passwords
+    if not is_dir(file.parent):  # before anybody types passwords
         end(USAGE, f"--users {file}: name a file in a folder that exists")
     with refusals(USAGE if dry_run else REFUSED):  # for --dry-run, 1 means "there is a difference"
         _move_users(access, file, dry_run=dry_run)
@@ -47,7 +48,7 @@ def _move_users(access: EtcdAccess, file: Path, *, dry_run: bool) -> None:
             users[theirs.name] = user
     for what in differences_of(users.values()):
         say(f"In TRex, {what}. etcd may have refused that.")
-    if file.exists():
+    if exists(file):
         _compare(file, users)
     elif dry_run:
         say(f"{file} would get these users: {', '.join(users) or 'none'}.")

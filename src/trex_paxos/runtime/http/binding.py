@@ -23,6 +23,7 @@ from trex_paxos.runtime.http.credentials import Tls, Tokens
 from trex_paxos.runtime.net.resolver import address_of
 from trex_paxos.runtime.net.sockets import server_socket
 from trex_paxos.runtime.net.unix import private_socket, remove_own
+from trex_paxos.runtime.paths import is_dir
 
 UNIX: Final = "unix:"
 BACKLOG: Final = 512
@@ -117,7 +118,7 @@ def proofs(
             "machines or users connect to"
         )
     client_ca = site.callers.client_ca
-    if certificate is not None and certificate.is_dir():
+    if certificate is not None and is_dir(certificate):
         try:
             named = Credentials(certificate, cluster.cluster_id_bytes)
         except ConfigError as error:

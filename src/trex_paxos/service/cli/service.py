@@ -24,6 +24,7 @@ from trex_paxos.dashboard.cli.common import (
     reports_errors,
     say,
 )
+from trex_paxos.runtime.paths import exists, is_file
 from trex_paxos.service.cli.groups import read_groups
 
 if TYPE_CHECKING:
@@ -182,7 +183,7 @@ def load(
     from trex_paxos.voters.recovery.seed_file import SEED_BYTES_MAX
 
     name, out = files.input_name(file), files.output_name(seed)
-    if seed.is_file() and not files.is_standard_output(seed):
+    if is_file(seed) and not files.is_standard_output(seed):
         end(REFUSED, f"{out} exists and is not overwritten. Choose another name")
     gc.disable()  # each collection would search all objects, and none is garbage
     try:
@@ -289,7 +290,7 @@ def _rehearsed(call: Call, service: str, backups: list[Path], outs: list[Path]) 
     if outs and len(outs) != len(backups or read_groups(call)):
         end(USAGE, "give one --out for each group, in the same order")
     for out in outs:
-        if out.exists() or files.is_standard_output(out):
+        if exists(out) or files.is_standard_output(out):
             end(USAGE, f"--out needs a new file, and {out} is none. Choose another name")
     try:
         rehearsal = Rehearsal(load_service(service))

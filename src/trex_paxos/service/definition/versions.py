@@ -15,6 +15,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
+from trex_paxos.runtime.paths import is_dir
+
 OBJECT_FORM: Final = "TRex object form 2"
 """Version 0.3.0 writes queues, lambdas and some subclasses as other bytes."""
 
@@ -103,7 +105,7 @@ def _source_version(package: str) -> str:
     """A hash of all the package's source files, since programs import different subsets."""
     hashes = []
     for place in _places(package):
-        for file in place.rglob("*.py") if place.is_dir() else [place]:
+        for file in place.rglob("*.py") if is_dir(place) else [place]:
             try:
                 source = file.read_bytes().replace(b"\r\n", b"\n")
             except OSError:  # such as a dead link, which Python cannot import either

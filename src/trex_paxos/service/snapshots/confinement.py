@@ -47,7 +47,7 @@ def confine(
             own.append(os.fsdecode(args[0]))
         elif event not in _CHANGING:
             file = getattr(args[0], "co_filename", "") if event == "exec" else args[1]
-            if file and Path(file).is_file() and is_deployed(file, since_s):
+            if file and os.path.isfile(file) and is_deployed(file, since_s):  # noqa: PTH113
                 on_import(file)
         elif (file := _changed_file(event, args)) and not file.startswith(tuple(own)):
             on_write(file)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
+import os
 import re
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 ROOT = Path("/")
-SEES_WAITS: Final = Path("/proc/self/wchan").exists()
+SEES_WAITS: Final = os.path.exists("/proc/self/wchan")  # noqa: PTH110 - never raises
 
 _CGROUPS: Final = {
     "": ("sys/fs/cgroup", "memory.max", "memory.current", ""),

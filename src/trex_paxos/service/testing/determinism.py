@@ -16,6 +16,7 @@ from typing import Final
 import trex_paxos.runtime  # noqa: F401 - on Windows it says what is needed
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.runtime.executable import python_executable
+from trex_paxos.runtime.paths import exists
 from trex_paxos.service import ServiceError
 from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.testing import surroundings
@@ -81,7 +82,7 @@ class _Replayed:
     """What one process did. ``code`` is the exit code, or None if the process ran out of time."""
 
     def __init__(self, out: Path, code: int | None) -> None:
-        lines = out.read_text().split("\n")[:-1] if out.exists() else []
+        lines = out.read_text().split("\n")[:-1] if exists(out) else []
         self.steps = [ReplayStep(*json.loads(line)) for line in lines]
         self.code = code
         with out.with_suffix(".log").open("rb") as log:
