@@ -9,7 +9,10 @@ can reject them.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
+from itertools import accumulate
+from typing import Final
 
 from trex_paxos.core.metadata.commands import (
     Change,
@@ -27,6 +30,13 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.kv.commands import KvDelete
 from trex_paxos.core.metadata.partitions.layout import PREFIX, Group, Keys, group_of, record_of
 from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.core.unicode14 import Unicode14
+
+DEPTH_MAX: Final = 1_000
+"""JSON that is nested more deeply is not a group's record. The decoder's own limit depends on the
+Python and on the size of the stack, so replicas would disagree."""
+_STRING: Final = re.compile(rb'"(?:[^"\\]|\\.)*+"')
+_STEPS: Final = dict(zip(b"[{]}", (1, 1, -1, -1), strict=True))
 
 
 def is_group_key(key: str) -> bool:
@@ -60,7 +70,7 @@ def check_changes(
 def _check_deletion(before: MetadataState, command: Command, entry: ConfigEntry) -> None:
     """Refuse to delete a group that has workers, or to delete a group of named partitions as a side
     effect of deleting other keys. A numbered group without workers holds nothing to lose."""
-    if (group := record_of(entry, Group)) is None:
+    if (group := _group_in(entry)) is None:
         return
     keys = Keys(group_of(entry.key))
     if _has_keys(before, keys.workers) or _has_keys(before, keys.owners):
@@ -83,16 +93,24 @@ def _check_releases(before: MetadataState, command: Command, owners: list[Config
     compares the grant's fencing token."""
     compares = command.compare if isinstance(command, Txn) else ()
     fences = {(each.key, each.slot) for each in compares if isinstance(each, ConfigCompare)}
+    unfenced: dict[str, str] = {}  # the first key of each group, whose record is then read once
     for entry in owners:
-        if (entry.key, entry.slot) in fences:
-            continue
-        keys = Keys(group_of(entry.key))
-        if record_of(before.config.get(keys.group), Group) is not None:
+        if (entry.key, entry.slot) not in fences:
+            unfenced.setdefault(group_of(entry.key), entry.key)
+    for name, key in unfenced.items():
+        if _group_in(before.config.get(Keys(name).group)) is not None:
             raise Rejection(
                 Reason.INVALID,
-                f"a worker of the group of partitions {keys.name!r} owns the key {entry.key!r}. To "
+                f"a worker of the group of partitions {name!r} owns the key {Unicode14(key)!r}. To "
                 "take partitions from a worker, use `trex partitions drain` or `end-hold`",
             )
+
+
+def _group_in(entry: ConfigEntry | None) -> Group | None:
+    if entry is None or (group := record_of(entry, Group)) is None:
+        return None
+    steps = filter(None, map(_STEPS.get, _STRING.sub(b"", entry.raw)))
+    return group if max(accumulate(steps)) <= DEPTH_MAX else None
 
 
 def _has_keys(state: MetadataState, prefix: str) -> bool:

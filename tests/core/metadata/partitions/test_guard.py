@@ -93,6 +93,33 @@ def test_an_owner_key_changes_only_by_a_release_or_with_its_lease():
     assert not log.below(log.keys.owners)
 
 
+@pytest.mark.parametrize(
+    ("more", "is_record"),
+    [
+        ("[" * 999 + "]" * 999, True),
+        ("[" * 1000 + "]" * 1000, False),
+        ('{"a":' * 1000 + "1" + "}" * 1000, False),
+        ("[" + "[]," * 2000 + "{}]", True),
+        ('"\\"' + "[" * 2000 + '"', True),
+    ],
+    ids=["deepest", "arrays", "objects", "wide", "string"],
+)
+def test_a_record_counts_only_up_to_a_fixed_depth(more, is_record):
+    log = group(4)
+    log.take("a", "0")
+    log.do(c.ConfigPut(KEY, f'{{"count":4,"created_ms":1,"more":{more}}}'))
+    assert isinstance(log.do(c.ConfigDelete(log.keys.owners + "0")), c.RejectedResult) == is_record
+    assert is_deleted(log, AIMED[0]) != is_record
+
+
+def test_a_rejection_quotes_a_key_as_python_3_11_did():
+    log = group(4)
+    key = log.keys.owners + "é\n\N{GRINNING FACE}\N{SHAKING FACE}"  # the last is from Unicode 15
+    log.do(c.KeyPut(key, "mine", log.grant()))
+    quoted = "'partitions/g/owners/é\\n\N{GRINNING FACE}\\U0001fae8'"
+    assert f" owns the key {quoted}. " in log.do(c.ConfigDelete(key)).detail
+
+
 def test_keys_like_those_of_owners_are_ordinary_keys_without_a_group():
     log = group(4)
     log.do(c.KeyPut("partitions/other/owners/0", "mine", log.grant()))
