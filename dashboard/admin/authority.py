@@ -69,7 +69,7 @@ from trex_paxos.dashboard.admin.ignore_files import keep_from_git, keep_from_ima
 from trex_paxos.runtime.credentials import etcd_hosts
 from trex_paxos.runtime.durable import DRAFT_SUFFIX, make_folder, write_whole
 from trex_paxos.runtime.files import advising, how_to_own, read_regular
-from trex_paxos.runtime.paths import exists
+from trex_paxos.runtime.paths import exists, matching
 from trex_paxos.runtime.portable import try_lock
 
 AUTHORITY_FOLDER: Final = "authority"
@@ -486,10 +486,7 @@ class Authority:
         was issued to that name; None for a new name."""
         if (held := self.grant_in(folder)) and held.name == name:
             return held
-        paths = [
-            *(self.folder.parent / FOLDER).glob(f"*/{CERTIFICATE_FILE}"),
-            *(self.folder / ISSUED_FOLDER).glob("*.pem"),
-        ]
+        paths = [*_held_files(self.folder.parent), *matching(self.folder / ISSUED_FOLDER, "*.pem")]
         found = []
         for path in paths:
             with suppress(OSError, ConfigError):  # issuing is how a corrupt certificate is repaired
@@ -772,7 +769,18 @@ def _read_files(folder: Path) -> tuple[x509.Certificate, Ed25519PrivateKey, Keys
 def read_holders(base: Path, cluster_id: bytes) -> Sequence[tuple[Path, Holder]]:
     """The path and holder of every certificate in the credentials folder of ``base``, sorted by
     folder name. Raises :class:`ConfigError` if a certificate cannot be read."""
-    return _holders((base / FOLDER).glob(f"*/{CERTIFICATE_FILE}"), cluster_id)
+    return _holders(_held_files(base), cluster_id)
+
+
+def _held_files(base: Path) -> list[Path]:
+    """The certificates in the credentials folder of ``base``, except in other users' folders."""
+    found = []
+    with suppress(PermissionError):
+        for folder in matching(base / FOLDER, "*"):
+            with suppress(PermissionError):
+                if exists(folder / CERTIFICATE_FILE):
+                    found.append(folder / CERTIFICATE_FILE)
+    return found
 
 
 def serials_of(base: Path, who: str, cluster_id: bytes) -> set[str]:
@@ -801,7 +809,7 @@ def serials_known(base: Path, cluster_id: bytes) -> set[str]:
 
 
 def _issued(base: Path, cluster_id: bytes) -> Sequence[Holder]:
-    found = _holders((base / AUTHORITY_FOLDER / ISSUED_FOLDER).glob("*.pem"), cluster_id)
+    found = _holders(matching(base / AUTHORITY_FOLDER / ISSUED_FOLDER, "*.pem"), cluster_id)
     return [holder for _, holder in found]
 
 

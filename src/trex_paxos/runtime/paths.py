@@ -1,6 +1,6 @@
-"""Tests for files that tell a missing file from one that cannot be examined.
+"""Looks for files, and tells a missing file from one that cannot be examined.
 
-The methods of ``Path`` with these names return False after any error, such as a disk error or a
+``Path.exists``, ``is_dir``, ``is_file`` and ``glob`` hide every error, such as a disk error or a
 lack of permission. Stored data would then look missing, and might be replaced. These functions
 raise ``OSError`` instead. Where the difference does not matter, use ``os.path``.
 """
@@ -31,3 +31,9 @@ def is_dir(path: Path) -> bool:
 def is_file(path: Path) -> bool:
     """True if ``path`` leads to a regular file."""
     return stat.S_ISREG(_mode(path) or 0)
+
+
+def matching(directory: Path, pattern: str) -> list[Path]:
+    """The entries of ``directory`` whose names match. The directory need not exist."""
+    found = directory.iterdir() if is_dir(directory) else ()
+    return [path for path in found if path.match(pattern)]

@@ -338,6 +338,15 @@ def test_all_that_were_ever_issued_to_a_name_are_known(made, tmp_path):
 
 
 @pytest.mark.usefixtures("made")
+@pytest.mark.parametrize("unreadable", ["authority/issued", FOLDER])
+def test_a_revocation_does_not_skip_a_directory_that_cannot_be_read(tmp_path, unreadable):
+    (tmp_path / unreadable).rename(tmp_path / "aside")
+    (tmp_path / unreadable).symlink_to(tmp_path / unreadable)  # a loop fails even for root
+    with pytest.raises(OSError, match=unreadable):
+        serials_of(tmp_path, "admin", ID)
+
+
+@pytest.mark.usefixtures("made")
 def test_a_name_of_hexadecimal_digits_is_no_serial(tmp_path):
     for text in ("abba", "0", "", "f" * 31, "f" * 41, "g" * 40):
         assert serials_of(tmp_path, text, ID) == set()
