@@ -238,6 +238,16 @@ def test_a_journal_that_cannot_be_read_is_unusable_and_not_missing(tmp_path, bro
     assert journal.examine(text, 1) == {"state": "unusable", "slot": 0, "snapshots": []}
 
 
+def test_an_unreadable_snapshot_does_not_stop_the_check_for_space(tmp_path, monkeypatch):
+    monkeypatch.setattr(journal, "ETC", tmp_path)
+    monkeypatch.setattr(journal, "NEW_JOURNAL_BYTES", 1 << 60)
+    (tmp_path / "snapshots").mkdir()
+    (snapshot := tmp_path / "snapshots/1.snapshot").symlink_to(snapshot)
+    text = f'cluster_id = "ab"\n[[voters]]\nid = 1\ndirectory = {json.dumps(str(tmp_path))}'
+    ((path, _, needed),) = journal.lack_of_space(text, 1, 0)
+    assert (path, needed) == (str(tmp_path), 1 << 60)
+
+
 def test_arguments_reach_a_server_as_text(tmp_path):
     directory = tmp_path / "it's $(touch ran); `touch ran`"
     (directory / "snapshots").mkdir(parents=True)

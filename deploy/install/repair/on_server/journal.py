@@ -12,7 +12,7 @@ import tempfile
 import tomllib
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import Any, Final
@@ -160,8 +160,9 @@ def lack_of_space(text: str, voter: int, seed_bytes: int) -> list[tuple[str, int
     """Each disk that is too full for a new voter: a path on it, and the free and needed bytes.
     With a ``seed_bytes`` of 0, the seed is taken to be as large as the voter's largest snapshot."""
     directory, journal = directories(text, voter)
-    sizes = (path.stat().st_size for path in directory.glob("snapshots/*.snapshot"))
-    seed_bytes = seed_bytes or max(sizes, default=0)
+    with suppress(OSError):  # a snapshot that is unreadable, or was just pruned, blocks nothing
+        sizes = (path.stat().st_size for path in matching(directory / "snapshots", "*.snapshot"))
+        seed_bytes = seed_bytes or max(sizes, default=0)
     needed: Counter[Path] = Counter()
     disks: dict[int, Path] = {}
     for path, size in ((directory, seed_bytes), (journal, NEW_JOURNAL_BYTES), (ETC, seed_bytes)):
