@@ -107,7 +107,8 @@ The state is larger than this in every version of CPython.
 def with_room(work: Callable[..., _T], *args: object) -> _T:
     """Call ``work(*args)`` with room for STACK_ROOM nested calls, however deep the caller is and
     whatever limit the program has set. Otherwise one replica could get ``RecursionError`` where
-    another does not.
+    another does not. Recursion inside C code, such as ``json.loads``, is not counted: only the size
+    of the stack limits it.
 
     ``sys.setrecursionlimit`` would change all threads. So this function sets the count of calls
     that this thread has left, as greenlet does at a switch.
