@@ -36,7 +36,8 @@ def monitor(session: Session, port: Port, late_metrics: tuple[str, ...]) -> None
     for name in defined.intersection(late_metrics):
         until(lambda name=name: f"\n{name}" in port.get("/metrics"), explain=name.__str__)
     for path in _possible_pages(session.checkout):
-        if port.ask("GET", path)[0] not in NOT_SERVED:
+        # A port without a login answers 403 for any other path, even one that does not exist.
+        if port.ask("GET", path)[0] not in {403, *NOT_SERVED}:
             session.lines.add(f"route {port.name} GET {path}")
     session.lines.update(_metrics(port))
     for path in ("/status", "/version", "/health"):
