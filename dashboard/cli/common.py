@@ -222,7 +222,7 @@ def exit_if_expected(error: Exception) -> None:
             drop_output()
             if error.errno == errno.EPIPE:
                 raise typer.Exit(0) from None
-            what = "I/O error"
+            what = f"I/O error at {error.filename}" if error.filename else "I/O error"
             if isinstance(error, OutputError):
                 what = "The command was carried out, but its output could not be written"
             end(BROKEN, f"{what}: {error.strerror or error}")

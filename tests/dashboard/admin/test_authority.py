@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from tests.command import Ran
+from tests.command import Ran, trex
 from trex_paxos.core.access import Grant, Holder, Role, holder_of
 from trex_paxos.core.cluster import ConfigError, parse_cluster
 from trex_paxos.core.credentials import (
@@ -337,13 +337,13 @@ def test_all_that_were_ever_issued_to_a_name_are_known(made, tmp_path):
     assert len(serials_of(tmp_path, "admin", ID)) == 1
 
 
-@pytest.mark.usefixtures("made")
 @pytest.mark.parametrize("unreadable", ["authority/issued", FOLDER])
 def test_a_revocation_does_not_skip_a_directory_that_cannot_be_read(tmp_path, unreadable):
+    assert Ran("init", str(tmp_path), "--voters", "1").code == 0
     (tmp_path / unreadable).rename(tmp_path / "aside")
     (tmp_path / unreadable).symlink_to(tmp_path / unreadable)  # a loop fails even for root
-    with pytest.raises(OSError, match=unreadable):
-        serials_of(tmp_path, "admin", ID)
+    ran = trex("cert", "revoke", "listener", "--config", str(tmp_path / "cluster.toml"))
+    assert ran.returncode == 3 and f"I/O error at {tmp_path / unreadable}: " in ran.stderr
 
 
 @pytest.mark.usefixtures("made")
