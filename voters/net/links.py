@@ -38,7 +38,9 @@ LINK_QUEUE_BYTES_MAX: Final = 16 << 20
 LINK_CONNECTIONS_MAX: Final = 64
 """Maximum number of accepted TCP connections on the peer port."""
 CONNECT_S_MAX: Final = 2.0
-BACKOFF_S_MIN: Final = 0.05
+BACKOFF_S_MIN: Final = 0.005
+"""Short, because a leader that is being killed may still accept the first new connection. The
+election then waits for the next attempt, which is refused."""
 BACKOFF_S_MAX: Final = 1.0
 PEER_GONE_S: Final = 10.0
 """Seconds without a TCP acknowledgement after which the link to a peer is reopened."""
