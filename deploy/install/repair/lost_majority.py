@@ -56,7 +56,7 @@ def _stopped(left: Remains) -> Iterator[None]:
         for voter in voters:
             server.stop_voter(voter.id, voter.host, disables=False)
         yield
-    except RepairError, OSError, KeyboardInterrupt:
+    except (RepairError, OSError, KeyboardInterrupt):
         say("This command has created no new cluster, and has changed no voter's data.")
         for voter in (each for each in voters if left.journals[each.id].state == "running"):
             try:

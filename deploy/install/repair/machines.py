@@ -53,7 +53,7 @@ def _parse(line: str) -> Delivery | None:
     try:
         words = shlex.split(line, comments=True)
         return Delivery(*words) if words else None
-    except ValueError, TypeError:
+    except (ValueError, TypeError):
         raise RepairError(f"{PATH} has a line that is not HOST USER NAME: {line!r}") from None
 
 

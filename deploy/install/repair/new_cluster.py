@@ -21,7 +21,7 @@ def carry_out(plan: Recovery, cluster: ClusterFile) -> None:
         sending.retire_old_voters(plan, cluster, plan.old_hosts)
         if not plan.is_running:
             _format_voters(plan, cluster)
-    except RepairError, KeyboardInterrupt:
+    except (RepairError, KeyboardInterrupt):
         if not plan.is_running:
             to_do(f"The recovery is unfinished. {plan.advice}")
         raise
