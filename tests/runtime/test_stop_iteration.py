@@ -20,7 +20,7 @@ from trex_paxos.testing import open_cluster_blocking
 
 
 class NoMorePages(StopIteration):
-    """A future accepts a subclass, and ``await`` then returns as if the call had succeeded."""
+    """If a future accepted a subclass, ``await`` would return as if the call had succeeded."""
 
 
 async def in_daemon_executor(function):
@@ -65,9 +65,10 @@ async def test_the_task_that_waits_gets_an_error(way, kind):
 
 
 @pytest.mark.anyio
-async def test_the_error_of_a_thread_blames_the_function_and_not_a_coroutine():
+@pytest.mark.parametrize("way", [call_in_thread, call_in_pool, in_daemon_executor])
+async def test_the_error_of_a_thread_blames_the_function_and_not_a_coroutine(way):
     with pytest.raises(RuntimeError, match=r"The function raised StopIteration"):
-        await call_in_thread(iter(()).__next__)
+        await way(iter(()).__next__)
 
 
 @pytest.mark.parametrize("kind", [StopIteration, NoMorePages], ids=["plain", "subclass"])

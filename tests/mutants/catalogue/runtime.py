@@ -16,7 +16,10 @@ PORTABLE = "src/trex_paxos/runtime/portable.py"
 RESOLVER = "src/trex_paxos/runtime/net/resolver.py"
 UNIX = "src/trex_paxos/runtime/net/unix.py"
 
-STOPPED = "runtime/test_stop_iteration.py::test_the_task_that_waits_gets_an_error"
+BLAMED = (
+    "runtime/test_stop_iteration.py::"
+    "test_the_error_of_a_thread_blames_the_function_and_not_a_coroutine"
+)
 
 MUTANTS = (
     one(
@@ -49,7 +52,7 @@ MUTANTS = (
         FORKS,
         "                    os.dup2(closed.fileno(), descriptor, inheritable=False)\n",
         "                    pass\n",
-        "test_embedding.py::test_an_asynchronous_client_is_left_to_the_process_that_opened_it",
+        "runtime/test_forks.py::test_a_child_loses_our_open_sockets_and_keeps_those_that_reuse_a_number",
     ),
     one(
         "http-any-origin",
@@ -251,23 +254,22 @@ MUTANTS = (
         DAEMONS,
         "call_for_future(call)",
         "call()",
-        "runtime/test_stop_iteration.py::"
-        "test_the_error_of_a_thread_blames_the_function_and_not_a_coroutine",
+        BLAMED + "[call_in_thread]",
     ),
     one(
         "stop-iteration-executor",
-        "a StopIteration in a thread is an error of the task that waits",
+        "a StopIteration in a thread is reported as an error of the function",
         DAEMONS,
         "call_for_future(fn, ",
         "fn(",
-        STOPPED + "[in_daemon_executor-subclass]",
+        BLAMED + "[in_daemon_executor]",
     ),
     one(
         "stop-iteration-pool",
-        "a StopIteration in a thread is an error of the task that waits",
+        "a StopIteration in a thread is reported as an error of the function",
         "src/trex_paxos/runtime/aio/stop_iteration.py",
         "to_thread(call_for_future, ",
         "to_thread(",
-        STOPPED + "[call_in_pool-subclass]",
+        BLAMED + "[call_in_pool]",
     ),
 )

@@ -1,8 +1,7 @@
 """Converts ``StopIteration`` to ``RuntimeError`` in calls whose result goes into an asyncio future.
 
 A function can raise ``StopIteration`` by accident, by calling ``next`` on an empty iterator. A
-future converts that exception itself. But it accepts a subclass, which ``await`` then mistakes for
-a result. ``anyio.to_thread`` and ``Workers.run`` are safe without this module.
+future converts that exception itself, but its message blames generators instead of the function.
 """
 
 from __future__ import annotations
