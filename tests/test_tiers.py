@@ -14,6 +14,7 @@ from tests import tiers
 from tests.features import FEATURES, QUICK_OF_FEATURES
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.tree import is_of
+from tests.releases import versions_from
 
 ROOT = Path(__file__).parent.parent
 LIST_TIERS = """
@@ -74,8 +75,11 @@ def test_the_gate_has_paxos_the_journal_and_one_upgrade_from_the_last_release(ti
         "tests/voters/storage/test_journal",
     )
     assert [name for name in tier_of if name.startswith(whole) and tier_of[name] == "full"] == []
-    (upgrade,) = (name for name in gate if "test_rolling_upgrade.py" in name)
-    assert "upgraded_and_taken_back" in upgrade
+    upgrades = sorted(name for name in gate if "test_rolling_upgrade.py" in name)
+    assert [name.partition("::")[2] for name in upgrades] == [
+        f"test_all_nodes_are_upgraded_and_taken_back_without_a_failed_write[{number}]"
+        for number in versions_from("0.13.0")
+    ]
 
 
 def test_each_recorded_time_belongs_to_a_test(tier_of):
