@@ -85,10 +85,10 @@ async def test_an_answer_that_is_not_http_stays_out_of_the_error(line):
 
 
 @pytest.mark.parametrize(
-    ("lines", "error"), [(4, ""), (5, "the answer has over 256 KiB of headers")]
+    ("size", "error"), [(52_400, ""), (52_500, "the answer has over 256 KiB of headers")]
 )
-async def test_the_headers_of_an_answer_are_limited(lines, error):
-    headers = b"A: %s\r\n" % (b"a" * 60_000) * lines
+async def test_the_headers_of_an_answer_are_limited(size, error):
+    headers = b"A: %s\r\n" % (b"a" * size) * 5
     with serving(sending(b"HTTP/1.1 200 x\r\n%s\r\n%s" % (headers, bytes(100_000)))) as place:
         assert (await result_of(f"http://{place}/")).error == error
 

@@ -127,6 +127,8 @@ class _Reader(io.RawIOBase):
     def readinto(self, buffer: WriteableBuffer) -> int:
         if (left_s := self.end_s - time.monotonic()) <= 0:
             raise TimeoutError("timed out")
+        if self.is_in_headers:  # one large read must not pass the limit unnoticed
+            buffer = memoryview(buffer)[: HEADER_BYTES_MAX - self._read_bytes]
         if self.is_in_headers and self._read_bytes >= HEADER_BYTES_MAX:
             raise CheckFailedError(f"the answer has over {HEADER_BYTES_MAX >> 10} KiB of headers")
         self._link.settimeout(left_s)
