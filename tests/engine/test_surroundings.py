@@ -1,6 +1,5 @@
 """Engines on real machines: their names, users, folders and key files."""
 
-import errno
 import os
 import ssl
 import tempfile
@@ -21,6 +20,7 @@ from trex_paxos.engine import (
     shared_key,
 )
 from trex_paxos.runtime.net import resolver
+from trex_paxos.runtime.portable import IS_LINUX
 
 MARKED = BOM_UTF8 + KEY.encode() + b"\r\n"
 USER = 4321
@@ -44,20 +44,15 @@ async def test_a_voter_that_knows_only_the_marked_key_is_reached(site, monkeypat
     await passes(await site.network(3, MARKED), old)
 
 
-@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="this Python lacks memfd_create")
+@pytest.mark.skipif(not IS_LINUX, reason="needs /proc")
 async def test_the_key_needs_no_writable_folder(site, monkeypatch, tmp_path):
+    monkeypatch.delattr(os, "memfd_create", raising=False)  # conda-forge's Python has none
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
     await passes(await site.network(1), await site.network(2))
 
 
-@pytest.mark.parametrize("lack", ["missing", "forbidden"])
-def test_the_key_is_loaded_without_files_in_memory(monkeypatch, lack):
-    def forbidden(_name):
-        raise OSError(errno.ENOSYS, "forbidden")
-
-    monkeypatch.setattr(os, "memfd_create", forbidden, raising=False)
-    if lack == "missing":
-        monkeypatch.delattr(os, "memfd_create")
+def test_the_key_is_loaded_without_proc(monkeypatch, tmp_path):
+    monkeypatch.setattr(shared_key, "_DESCRIPTORS", str(tmp_path / "missing"))
     assert all(isinstance(each, ssl.SSLContext) for each in shared_key.contexts([KEY]))
 
 

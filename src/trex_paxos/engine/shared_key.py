@@ -13,7 +13,7 @@ import ssl
 import tempfile
 from codecs import BOM_UTF8
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
@@ -27,6 +27,7 @@ from trex_paxos.runtime.tls_context import new_context
 
 KEY_BYTES_MIN: Final = 32
 """Anyone who connects sees the public key, and could guess a short key offline."""
+_DESCRIPTORS: Final = "/proc/self/fd"
 
 
 def contexts(keys: Sequence[str | bytes]) -> tuple[ssl.SSLContext, ssl.SSLContext]:
@@ -42,13 +43,13 @@ def contexts(keys: Sequence[str | bytes]) -> tuple[ssl.SSLContext, ssl.SSLContex
         serialization.BestAvailableEncryption(password),
     )
     client, server = map(new_context, (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER))
-    with _file_with(pem + certificate.encode()) as path:
-        for context in (client, server):
-            context.minimum_version = ssl.TLSVersion.TLSv1_3
-            context.check_hostname = False
-            context.verify_mode = ssl.CERT_REQUIRED
-            context.load_cert_chain(path, password=password)
-            context.load_verify_locations(cadata="".join(each for _, each in derived))
+    for context in (client, server):
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_REQUIRED
+        with _file_with(certificate.encode()) as certificate_path, _file_with(pem) as key_path:
+            context.load_cert_chain(certificate_path, key_path, password)
+        context.load_verify_locations(cadata="".join(each for _, each in derived))
     server.num_tickets = 0
     return client, server
 
@@ -63,16 +64,17 @@ def certificates(keys: Sequence[str | bytes]) -> frozenset[bytes]:
 
 @contextmanager
 def _file_with(data: bytes) -> Iterator[str]:
-    """The path of a file with ``data``: in memory if possible, since no folder may be writable."""
+    """A path from which ``data`` can be read once. It names a pipe if possible, because there may
+    be no writable directory. ``data`` must fit into a pipe's buffer, which has at least 4 KiB."""
+    reading, writing = os.pipe()
     with ExitStack() as stack:
-        path = ""
-        with suppress(AttributeError, OSError):  # not Linux, or a sandbox forbids the call
-            descriptor = os.memfd_create("trex-key")
-            stack.callback(os.close, descriptor)
-            path = f"/proc/self/fd/{descriptor}"
-        if not os.access(path, os.R_OK):
+        stack.callback(os.close, reading)
+        with os.fdopen(writing, "wb") as pipe:
+            pipe.write(data)
+        path = f"{_DESCRIPTORS}/{reading}"
+        if not os.access(path, os.R_OK):  # not Linux, or /proc is not mounted
             path = stack.enter_context(tempfile.NamedTemporaryFile()).name
-        Path(path).write_bytes(data)
+            Path(path).write_bytes(data)
         yield path
 
 
