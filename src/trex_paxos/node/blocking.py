@@ -52,11 +52,11 @@ class BlockingGateway(Closable):
 
     def writers(self, key: str | bytes) -> tuple[Member, ...]:
         """As :meth:`Gateway.writers`."""
-        return self._position.view.writers(key)
+        return self._position.sound_view().writers(key)
 
     def readers(self, key: str | bytes) -> tuple[Member, ...]:
         """As :meth:`Gateway.readers`."""
-        return self._position.view.readers(key)
+        return self._position.sound_view().readers(key)
 
     def write(
         self,

@@ -24,7 +24,9 @@ START_S: Final = 60.0
 class Gateway:
     """Writes and reads the keys of a store. Created by :func:`open_gateway`. Each :class:`Node` is
     also a gateway. Use a gateway only on the event loop that opened it. The program may use the
-    attribute ``listener``."""
+    attribute ``listener``.
+
+    While the listener has diverged from the voters, each method raises :class:`NotCurrent`."""
 
     def __init__(self, position: RingPosition) -> None:
         self.name: Final = position.name
@@ -33,11 +35,11 @@ class Gateway:
 
     def writers(self, key: str | bytes) -> tuple[Member, ...]:
         """The nodes that must get a write of ``key``, as far as this process knows."""
-        return self._position.view.writers(key)
+        return self._position.sound_view().writers(key)
 
     def readers(self, key: str | bytes) -> tuple[Member, ...]:
         """The nodes that have every acknowledged write of ``key``, as far as this process knows."""
-        return self._position.view.readers(key)
+        return self._position.sound_view().readers(key)
 
     async def write(
         self,
@@ -53,7 +55,8 @@ class Gateway:
         that this owner has stored, or None. Then ``send`` is called for each owner, and must return
         only once that owner has stored the write. Both functions must carry the :class:`Peer`'s
         stamps. A function that raises is called again, until that owner is taken out of the writes.
-        Raises :class:`NotAcknowledged` at the deadline."""
+        Raises :class:`NotAcknowledged` at the deadline, and if the listener diverges after the
+        first ``send``."""
         request = write_request(self._position, key, send, version_of, deadline_s, awaited)
         members: tuple[Member, ...] = await with_tasks(request)
         return members

@@ -49,10 +49,11 @@ class Node(Gateway):
     @property
     def status(self) -> NodeStatus | Literal["removed"]:
         """One of "joining", "current", "returning", "down" and "removed", as far as this process
-        knows. A node is also "down" while it cannot catch up with a peer's newer view of the ring.
+        knows. A node is also "down" while it cannot catch up with a peer's newer view of the ring,
+        and while its listener has diverged from the voters.
         """
         position = self._position
-        return position.me.status_in(position.view)
+        return "down" if position.divergence else position.me.status_in(position.view)
 
     @asynccontextmanager
     async def answering(self, stamp: str | bytes | None) -> AsyncIterator[PeerRequest]:

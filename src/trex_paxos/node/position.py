@@ -89,6 +89,23 @@ class RingPosition:
         """``error``, which is permanent after a close, and in a forked child."""
         return error if self._process == os.getpid() else permanent(error)
 
+    @property
+    def divergence(self) -> str:
+        """Why ``view`` may be wrong, if the listener has diverged from the voters; otherwise ""."""
+        if why := self._replica.differences.why:
+            return (
+                f"The listener of {self.name} {why}. Its ring may be wrong, so use another node or "
+                "gateway. See docs/troubleshooting.md#replicas-differ"
+            )
+        return ""
+
+    def sound_view(self) -> NodeRing:
+        """``view``, for an answer to the program. Raises :class:`NotCurrent` if the listener has
+        diverged."""
+        if why := self.divergence:
+            raise self.failure(NotCurrent(why))
+        return self.view
+
     def moved(self, *, plans_changed: bool) -> None:
         """Called when the listener has advanced: update ``view``, and wake the watchers that the
         change concerns.
@@ -213,7 +230,7 @@ class NodePosition(RingPosition):
         Returns the state to pass to :meth:`end`. Raises :class:`NotCurrent` to refuse the request.
         """
         with self.changing() as me:
-            view = self.view
+            view = self.sound_view()
             return me.begin(view, stamp, self.sure_lease)
 
     def end(self, begun: Begun, label: str) -> str:
@@ -223,7 +240,7 @@ class NodePosition(RingPosition):
         :class:`NotCurrent` if the request must be refused after all.
         """
         with self.changing() as me:
-            return me.end(self.view, begun, label)
+            return me.end(self.sound_view(), begun, label)
 
     def begin_reading(self, key: str | bytes) -> BegunRead:
         """Check that this node may read ``key`` for a request that has no stamp (TRex's text on
@@ -233,7 +250,7 @@ class NodePosition(RingPosition):
         may lack a write of the key.
         """
         with self.changing() as me:
-            view = self.view
+            view = self.sound_view()
             return me.begin_reading(view, key_token(key), self.sure_lease)
 
     def end_reading(self, begun: BegunRead, label: str) -> None:
@@ -241,4 +258,5 @@ class NodePosition(RingPosition):
         returned. ``label`` is the text that identifies the disk, as read afterwards.
         """
         with self.changing() as me:
+            self.sound_view()
             me.end_reading(begun, label)

@@ -78,6 +78,8 @@ class Request:
         self._ended: deque[Ended] = deque()
         self._results: dict[int, object] = {}
         self._error: Exception | None = None
+        self._divergence = ""
+        """Why the request was given up, if the listener has diverged."""
 
     def peer(self, call: Call) -> Peer:
         """The argument of the program's function for ``call``."""
@@ -102,7 +104,9 @@ class Request:
         while self._ended:
             self._take(self._ended.popleft())
         position, machine = self.position, self._machine
-        view = position.view
+        view, self._divergence = position.view, position.divergence
+        if self._divergence:
+            return [TimedOut(self._divergence)]
         if isinstance(machine, Read):
             return machine.step(view, _now_ms(), position.pace)
         return machine.step(view, _now_ms(), position.lags)
@@ -130,8 +134,13 @@ class Request:
         answer).
 
         If ``last`` is a timeout, raises :class:`NotAcknowledged` for a write, and
-        :class:`NotCurrent` for a read.
+        :class:`NotCurrent` for a read. If the listener has diverged, raises :class:`NotCurrent`,
+        unless an owner may have stored the write.
         """
+        if why := self._divergence:
+            if isinstance(self._machine, Write) and self._machine.version:
+                raise NotAcknowledged(f"The write may be stored, but is not safe. {why}")
+            raise self.position.failure(NotCurrent(why))
         is_write = isinstance(self._machine, Write)
         if isinstance(last, Succeeded):
             return last.members if is_write else self._results[last.id]

@@ -42,6 +42,7 @@ STREAM_S: Final = 1.0
 SILENCE_S: Final = 2.0
 """A listener counts as following the log if it has heard from a leader within this time, and lags
 by less than this time."""
+DIVERGED: Final = "its listener has diverged from the voters"
 
 _COMPUTING: Final = RunVar[anyio.Lock]("computing")
 """The nodes of one event loop compute one at a time. More threads would starve that loop."""
@@ -122,6 +123,9 @@ class NodeWork:
     async def _next(self, part: Part) -> Action:
         position, machine = self._position, self._machine
         me, view = position.me, position.view
+        # With a wrong ring, the node could delete data that it owns. So it only steps down.
+        if position.divergence and part is not machine.fitness:
+            return actions.Wait(int(1000 * STREAM_S))
         if part is machine.runner or part is machine.reporting:
             decide = partial(part.next, me, view, now_ms())
             has_work = view.runner == me.name if part is machine.runner else bool(me.complaints)
@@ -259,6 +263,8 @@ class NodeWork:
             passed_s = min(began_s - asleep_s, STREAM_S) + min(time.monotonic() - began_s, STREAM_S)
             had_stream = position.me.freshness.behind_ms == 0
             with position.lock:
+                if position.divergence and position.me.lease:
+                    position.me.give_up(DIVERGED)
                 position.me.note_stream(
                     int(1000 * passed_s), is_following=is_following, sure_lease=position.sure_lease
                 )
@@ -267,6 +273,8 @@ class NodeWork:
                 position.wake()
 
     async def _is_following(self) -> bool:
+        if self._position.divergence:  # the node then steps down by the voters' ring
+            return False
         replica = replica_of(self._position.listener)
         behind_s = replica.lateness.ms(replica.now_ms()) / 1000
         if replica.is_building or max(time.monotonic() - replica.news.led_s, behind_s) < SILENCE_S:

@@ -90,6 +90,21 @@ async def test_nodes_join_return_and_leave_and_keep_every_write(store):
     assert removed.error == INVALID and "was removed" in removed.json["message"]
 
 
+async def test_a_diverged_listener_checks_no_answer_and_takes_no_step(store, monkeypatch):
+    (node,) = await store.serve("a")
+    store.pause(node)
+    differences = replica_of(store.web.listener).differences
+    with monkeypatch.context() as patch:
+        differences.set_other_history(True)
+        patch.setattr(differences, "_conclude", lambda: None)
+        try:
+            answers = await store.step("write", "k", web=store.web), await node.begin(stamp="any")
+        finally:
+            patch.undo()
+            differences.set_other_history(False)
+    assert [each.error for each in answers] == [(503, "not_ready")] * 2
+
+
 async def test_the_store_serves_while_the_voters_are_away(store, cluster, secure):
     nodes = await store.serve(*"abc")
     nodes[0].answers_at = holding(cluster, secure, Grant("w", "writer"))
