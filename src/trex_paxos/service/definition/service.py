@@ -17,6 +17,7 @@ from trex_paxos.service.definition.initial_state import (
     is_local,
     state_in,
 )
+from trex_paxos.service.definition.lazy_imports import imported_in_full
 from trex_paxos.service.definition.listed_names import Names
 from trex_paxos.service.definition.marks import LEVEL_MAX, MARK, ClassFaults, ServiceError
 from trex_paxos.service.definition.methods import Method, codec_for, hints_of
@@ -163,13 +164,14 @@ class Service:
     def listed_modules(self) -> list[str]:
         """The names of the modules whose objects the state may hold.
 
-        They are in the packages that the class lists, or in those of the class and its bases.
+        They are in the packages that the class lists, or in those of the class and its bases. Their
+        lazy imports are resolved.
         """
         rules = self.object_rules
         modules = {each.__module__ for each in (*self.cls.__mro__, *rules.plain)}
-        if self.asks_for_objects:
-            modules.update(list(sys.modules))
-        return sorted(filter(rules.names.is_listed, modules))
+        # After `lazy import shop.marks`, only `sys.lazy_modules` names the submodule.
+        known = (modules, sys.modules, sys.lazy_modules) if self.asks_for_objects else (modules,)
+        return imported_in_full(lambda: filter(rules.names.is_listed, set[str]().union(*known)))
 
     @functools.cached_property
     def object_versions(self) -> tuple[str, ...]:
