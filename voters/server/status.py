@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import os
+import sysconfig
 import time
 from collections import deque
 from collections.abc import Iterable
@@ -358,6 +359,7 @@ class StatusReporter:
             counters=dict(sorted(self.counters.items())),
             peers=tuple(peers),
             version=self._version,
+            python=sysconfig.get_python_version(),
             uptime_s=int(time.monotonic() - self._started_s),
             time_ms=wall_ms(),
             certificate_until_s=self._credentials.until_s,

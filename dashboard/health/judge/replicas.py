@@ -7,19 +7,19 @@ an alert does not prove that they agree, so these rules also report what has not
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from trex_paxos.core.machine import METADATA
 from trex_paxos.core.metadata.rings.specs import FEWER_TOKENS
 from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.core.monitoring import alarms
-from trex_paxos.core.wire.messages import ComparedSoFar, Status
+from trex_paxos.core.wire.messages import ComparedSoFar, Status, VoterDigest
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import count
 from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
-from trex_paxos.dashboard.health.evidence.majority import listed
+from trex_paxos.dashboard.health.evidence.majority import BACK_UP_FIRST, differs, listed
 from trex_paxos.dashboard.health.finding import HERE, Finding, Level, first_of, well
 from trex_paxos.dashboard.health.judge import feature_levels
 from trex_paxos.version import OLDEST_PEER
@@ -87,7 +87,8 @@ def versions(evidence: Evidence) -> Iterator[Finding]:
         subjects.setdefault(version, []).append(subject)
     words = f"{nodes[0][1]} everywhere" if len(subjects) == 1 else "an upgrade is under way"
     if upgrade := feature_levels.ready({each.voter: each.status for each in evidence.replies}):
-        yield Finding("versions", "note", "cluster", words, upgrade, Code.LEVEL_UNUSED)
+        advice = _unless_diverged(evidence.reports.values(), upgrade)
+        yield Finding("versions", "note", "cluster", words, advice, Code.LEVEL_UNUSED)
     if len(subjects) < 2:
         yield well("versions", "cluster", words)
         return
@@ -100,10 +101,17 @@ def versions(evidence: Evidence) -> Iterator[Finding]:
     if len(voters) > 1:
         several = ", ".join(f"{version} ({number})" for version, number in voters.most_common())
         code, short = Code.VERSIONS, f"voters run different versions: {several}"
+    advice = "This is normal during an upgrade. Finish the upgrade."
     yield Finding(
         "versions", "note", "cluster", f"the versions differ. {listed}",
-        "This is normal during an upgrade. Finish the upgrade.", code, short,
+        _unless_diverged(evidence.reports.values(), advice), code, short,
     )  # fmt: skip
+
+
+def _unless_diverged(reports: Iterable[Status | VoterDigest], advice: str) -> str:
+    """``advice`` to continue an upgrade, unless the voters have diverged. An upgrade restarts them,
+    which could destroy the only correct copy."""
+    return BACK_UP_FIRST if any(map(differs, reports)) else advice
 
 
 def unsupported_versions(evidence: Evidence) -> Iterator[Finding]:
@@ -118,10 +126,11 @@ def unsupported_versions(evidence: Evidence) -> Iterator[Finding]:
         for subject, version in sorted(reported)
         if version and fmt.version_order(version) < oldest
     ]:
+        advice = f"Upgrade these processes to {OLDEST_PEER}: see docs/upgrading.md."
         yield Finding(
             "versions", "warn", "cluster",
             f"older than {OLDEST_PEER}, and not supported beside this version: {first_of(old)}",
-            f"Upgrade these processes to {OLDEST_PEER}: see docs/upgrading.md.",
+            _unless_diverged(evidence.reports.values(), advice),
             Code.VERSION_UNSUPPORTED, f"processes older than {OLDEST_PEER}",
         )  # fmt: skip
 
@@ -155,7 +164,7 @@ def voter_alarms(evidence: Evidence) -> Iterator[Finding]:
                 code, short = Code.VOTER_DIVERGED, "diverged"
             advice = alarms.divergence_advice(found, voter, report.machine)
             level: Level = "warn" if found.only_bytes else "bad"
-            words = alarms.divergence_words(found)
+            words = alarms.divergence_words(found) + _other_pythons(evidence.statuses)
             yield Finding("replicas", level, who, words, advice, code, short)
         if report.snapshot_error:
             # The text comes from the network.
@@ -179,12 +188,26 @@ def voter_alarms(evidence: Evidence) -> Iterator[Finding]:
             yield Finding("certificates", "warn", who, words, advice, code, short)
 
 
+def _other_pythons(statuses: Mapping[int, Status]) -> str:
+    """A sentence to append to a divergence, if the voters run a user's code and may have different
+    Pythons. Such code may then give other results, as ``sum`` of floats does from 3.12 on."""
+    voters: dict[str, list[int]] = {}
+    for voter, each in sorted(statuses.items()):
+        python = f"Python {each.python}" if each.python else f"not reported by TRex {each.version}"
+        voters.setdefault(alarms.one_line(python, TEXT_BYTES_MAX), []).append(voter)
+    if len(voters) < 2 or machine_of_cluster(statuses.values()) == METADATA:
+        return ""
+    verb = "differ" if all(each.python for each in statuses.values()) else "may differ"
+    sides = "; ".join(f"{listed(ids)}: {python}" for python, ids in voters.items())
+    return f". The voters' Pythons {verb}, which can change results ({sides})"
+
+
 def gaps(statuses: Mapping[int, Status]) -> list[Finding]:
     """Why the states of these voters are not known to be equal at their newest slot. Empty if there
     is no such reason. While a voter reports a divergence, a comparison that is only late is left
     out."""
     compared = {voter: each.compared for voter, each in statuses.items() if each.compared}
-    if lasting := [*_without_hash(statuses, compared), *_apart(compared)]:
+    if lasting := [*_without_hash(statuses, compared), *_apart(statuses, compared)]:
         return lasting
     if any(each.divergence for each in statuses.values()):
         return []
@@ -211,7 +234,9 @@ def _without_hash(
         yield _gap(f"the state of {listed(ids)} is not compared, only the results", why)
 
 
-def _apart(compared: Mapping[int, ComparedSoFar]) -> Iterator[Finding]:
+def _apart(
+    statuses: Mapping[int, Status], compared: Mapping[int, ComparedSoFar]
+) -> Iterator[Finding]:
     """One sentence for each set of voters whose states cannot be compared with those of the same
     other voters."""
     sides: dict[tuple[int, ...], list[int]] = {}
@@ -225,8 +250,11 @@ def _apart(compared: Mapping[int, ComparedSoFar]) -> Iterator[Finding]:
         yield _gap(
             f"the {what} of {listed(voters)} are not compared with those of {listed(others)}: "
             + _other_versions(compared, sorted([*voters, *others])),
-            "A difference between them may go undetected. This is fine during an upgrade. Finish "
-            "it, so that all voters run the same versions.",
+            _unless_diverged(
+                statuses.values(),
+                "A difference between them may go undetected. This is fine during an upgrade. "
+                "Finish it, so that all voters run the same versions.",
+            ),
         )
 
 

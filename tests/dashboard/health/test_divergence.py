@@ -55,6 +55,37 @@ def test_all_tools_name_the_voter_at_fault_and_no_other(changes, code, check, le
     assert ("Safe to restart?** No" in explain_voter(shown, 1)) == warns
 
 
+def upgrading(old_python, new_python="3.15", machine="service:Shop", changes=UNDECIDED):
+    """A cluster in which only voter 5 has been upgraded."""
+    old = {"machine": machine, "version": "0.13.0", "python": old_python, **apart((5,), "a 1")}
+    new = {"machine": machine, "python": new_python, **apart((1, 2, 3, 4), "a 2")}
+    return Cluster(changes=dict.fromkeys(VOTERS, old) | {5: new | changes.get(5, {})})
+
+
+def test_a_divergence_of_a_users_code_names_different_pythons():
+    sides = "(voters 1, 2, 3 and 4: {}; voter 5: Python 3.15)"
+    assert (
+        "Pythons differ, which can change results " + sides.format("Python 3.16")
+        in upgrading("3.16").said
+    )
+    said = upgrading("").said
+    assert "Pythons may differ" in said and sides.format("not reported by TRex 0.13.0") in said
+    for cluster in upgrading("3.15"), upgrading("3.16", machine="metadata"):
+        assert "Python" not in cluster.said
+
+
+@pytest.mark.parametrize(
+    ("changes", "has_diverged"), [({}, False), (ONLY_BYTES, False), (UNDECIDED, True)]
+)
+def test_nobody_is_told_to_finish_an_upgrade_while_the_voters_have_diverged(changes, has_diverged):
+    cluster = upgrading("", changes=changes)
+    lines = [
+        line for check in ("versions", "replicas") for line in said(cluster.evidence, check)[0]
+    ]
+    for text in cluster.said, " ".join(line.advice for line in lines):
+        assert ("Finish" in text, "restart none" in text) == (not has_diverged, has_diverged)
+
+
 def test_status_and_doctor_give_the_whole_reason_as_harmless_text():
     why = f"Shop.payments['\x1b[2J{'k' * 400}'] is a Transfer. Annotate it"
     shown = view({voter: tip(voter, snapshot_error=why[:160]) for voter in VOTERS})

@@ -52,7 +52,7 @@ _PLAIN_DATA: Final = (
     "What your methods expect inside plain dicts and lists. The object form has no types for that"
 )
 _LIBRARY_CODE: Final = (
-    "Whether a command changes the state in the same way with both versions of {}. If it does not, "
+    "Whether a command has the same result and effect with both versions of {}. If it does not, "
     "voters with the two would differ: stop them all, and then deploy"
 )
 _IDLE_HOOK: Final = (
@@ -184,7 +184,7 @@ class Rehearsal:
             found.verdict = "changed"
         elif self._can_tell:
             found.verdict = "unchanged"
-        if libraries := [each["package"] for each in found.versions if each["package"] != "Python"]:
+        if libraries := [each["package"] for each in found.versions]:
             _extend(found.unchecked, _LIBRARY_CODE.format(", ".join(map(str, libraries))))
         if self._service.keys and (missing := BUCKETS - len(self._buckets)):
             text = f"{missing} of the {BUCKETS} buckets are in none of these groups. Name all"

@@ -32,6 +32,9 @@ _OLD_CALLERS: Final = (
     "them together with the voters, or keep the old methods and types:"
 )
 _EDITS_NAMED: Final = 20
+_NO_RESULTS: Final = (
+    "The rehearsal runs no new calls, so it compares no results of the old and the new program."
+)
 _CLEAN_STOP: Final = (
     "Stop each voter with SIGTERM. If it does not exit with 0, start and stop its old code once "
     "more: the calls in its journal may not fit the new code."
@@ -71,6 +74,7 @@ def show_rehearsal(service: str, found: Rehearsed, *, is_after_stop: bool) -> No
             _line(_OLD_CALLERS)
         for text in found.results:
             _line(f"- {text}")
+        _line(_NO_RESULTS)
         _line(_WAYS_BACK[found.way_back])
         _line(_CLEAN_STOP)
     for text in found.warnings:
