@@ -5,7 +5,8 @@ own modules that they import. It ignores comments, docstrings, layout, installed
 order of functions, classes and imports.
 
 Snapshots use a second form of the fingerprint, :func:`portable_code_of`. The first form must never
-change, because voters have already stored fingerprints in that form.
+change, because voters have already stored fingerprints in that form. In both forms, an older Python
+has other checksums for some code, so pass a stored fingerprint through :func:`in_this_python`.
 """
 
 from __future__ import annotations
@@ -24,6 +25,8 @@ from typing import Final, NamedTuple, TypeAlias
 from zlib import crc32
 
 import msgspec
+
+from trex_paxos.runtime.older_pythons import spellings
 
 MODULES_MAX: Final = 100
 """Only this many modules are read, the nearest first, because a start waits for the reading."""
@@ -48,8 +51,8 @@ def code_of(cls: type) -> Code:
 
 
 def portable_code_of(cls: type) -> tuple[Code, list[str]]:
-    """Like :func:`code_of`, but the same in each Python and for each name of the module of ``cls``.
-    Also returns the modules whose source could not be read.
+    """Like :func:`code_of`, but the same for each name of the module of ``cls``. Also returns the
+    modules whose source could not be read.
 
     A part has a name such as ``fees:Fee.amount``. The module is left out of the name if it is the
     module of ``cls``. Each variable is a part, and the order of a module's definitions counts."""
@@ -61,6 +64,20 @@ def portable_code_of(cls: type) -> tuple[Code, list[str]]:
         if not module.portable:
             unread.append(name)
     return code, unread
+
+
+@functools.lru_cache(maxsize=64)
+def older_checksums(cls: type) -> dict[int, int]:
+    """Maps the checksums that older Pythons give to the parts of ``cls`` to this Python's. The
+    first call reads the source files."""
+    modules = (module for _, module in _modules_of(cls, with_packages=True))
+    return {old: new for module in modules for old, new in module.older.items()}
+
+
+def in_this_python(stored: Code, cls: type) -> Code:
+    """The ``stored`` fingerprint of ``cls``, with this Python's checksums for unchanged parts."""
+    older = older_checksums(cls)
+    return {part: older.get(checksum, checksum) for part, checksum in stored.items()}
 
 
 def syntax_of(part: object) -> object:
@@ -99,14 +116,15 @@ class CodeHistory:
     at the voter's last start, and ``cls`` is the class of this start. Damaged data is ignored."""
 
     def __init__(self, cls: type, data: bytes) -> None:
-        self._mine = code_of(cls)
+        self._cls, self._mine = cls, code_of(cls)
         self._runs: list[_Run] = [(0, self._mine)]
         """Each version of the code with the first slot that it ran, ascending."""
         self._last: Code = {}
         """The code of the voter's last start, if known."""
         with suppress(ValueError):
             if runs := msgspec.msgpack.decode(data, type=list[_Run]):
-                self._runs, self._last = runs, runs[-1][1]
+                self._runs = [(slot, in_this_python(code, cls)) for slot, code in runs]
+                self._last = self._runs[-1][1]
         self._replayed: set[tuple[int, str]] = set()
         """For the replayed calls: the index of the run that first ran them, and their method."""
 
@@ -133,6 +151,7 @@ class CodeHistory:
         if mine == last:
             return set()
         replayed = ((self._runs[index][1], method) for index, method in self._replayed)
+        more = ((in_this_python(code, self._cls), method) for code, method in more)
         return {
             part
             for first, method in (*replayed, *more)
@@ -167,9 +186,11 @@ class _Module(NamedTuple):
     """Empty if the module has no source that could be read."""
     imports: list[str]
     """The names that the module imports. Not all of them are modules."""
+    older: dict[int, int]
+    """The module's share of :func:`older_checksums`."""
 
 
-_UNREAD: Final = _Module({}, {}, [])
+_UNREAD: Final = _Module({}, {}, [], {})
 
 
 def _modules_of(cls: type, *, with_packages: bool = False) -> Iterator[tuple[str, _Module]]:
@@ -228,18 +249,26 @@ def _parsed(name: str, file: Path, source: bytes) -> _Module:
     package = name if file.stem == "__init__" else name.rpartition(".")[0]
     try:
         tree = _WithoutTexts().visit(ast.parse(source))
-        code = _checksums(_parts(title, tree.body))
-        portable = _checksums(_portable_parts("", tree.body))
+        code, older = _checksums(_parts(title, tree.body))
+        portable, older_portable = _checksums(_portable_parts("", tree.body))
     except SyntaxError, ValueError, RecursionError:  # such as a compiled module
-        return _Module({title: crc32(source)}, {}, [])
-    return _Module(code, portable, list(dict.fromkeys(_imports(tree, package))))
+        return _Module({title: crc32(source)}, {}, [], {})
+    return _Module(
+        code, portable, list(dict.fromkeys(_imports(tree, package))), older | older_portable
+    )
 
 
-def _checksums(parts: Iterator[tuple[str, str]]) -> Code:
-    code: Code = {}
+def _checksums(parts: Iterator[tuple[str, str]]) -> tuple[Code, dict[int, int]]:
+    """The checksum of each part, and a map to these from the checksums in older Pythons."""
+    texts: dict[str, list[str]] = {}
     for part, text in parts:
-        code[part] = crc32(text.encode(errors="replace"), code.get(part, 0))
-    return code
+        texts.setdefault(part, []).append(text)
+    code, older = {}, {}
+    for part, pieces in texts.items():
+        *olds, new = (crc32(it.encode(errors="replace")) for it in spellings("".join(pieces)))
+        code[part] = new
+        older |= {old: new for old in olds if old != new}
+    return code, older
 
 
 class _WithoutTexts(ast.NodeTransformer):
@@ -269,8 +298,8 @@ def _parts(owner: str, body: list[ast.stmt]) -> Iterator[tuple[str, str]]:
 
 
 def _portable_parts(owner: str, body: list[ast.stmt]) -> Iterator[tuple[str, str]]:
-    """Like :func:`_parts`, but with texts that are the same in each Python. The ``owner`` "" is the
-    module."""
+    """Like :func:`_parts`, but with syntax trees, which vary less between Pythons than source texts
+    do. The ``owner`` "" is the module."""
     imports = []
     for node in body:
         match node:

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Collection
 from typing import Final
 
-from trex_paxos.runtime.code_fingerprint import changed_parts, parts_in_words
+from trex_paxos.runtime.code_fingerprint import changed_parts, in_this_python, parts_in_words
 from trex_paxos.service.calls.origin import Origin, origin_of, version_changes
 from trex_paxos.service.definition.initial_state import REACHED_MAX, reached
 from trex_paxos.service.definition.service import Service
@@ -36,7 +36,7 @@ class Edits:
         """The modules whose source one of the two programs could not read."""
         self._parts = {
             part
-            for part in changed_parts(before.code, now.code)
+            for part in changed_parts(in_this_python(before.code, service.cls), now.code)
             if self._in_full(part.partition(":")[0] + ":") not in self.unread
         }
         # The version of a package without a release is a hash of the package's files, with their

@@ -16,7 +16,13 @@ import msgspec
 from trex_paxos.core.metadata.calls import is_service, without_texts
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import StateError
-from trex_paxos.runtime.code_fingerprint import Code, changed_parts, code_of, parts_in_words
+from trex_paxos.runtime.code_fingerprint import (
+    Code,
+    changed_parts,
+    code_of,
+    in_this_python,
+    parts_in_words,
+)
 
 KEPT_LAYOUT: Final = b"calls"
 """The ``StateHead.layout`` that marks a snapshot with an earlier state and the later commands.
@@ -65,7 +71,7 @@ class KeptCalls(msgspec.Struct, frozen=True, array_like=True):
             result = machine.apply(call.slot, call.command)
             other_results += checksum_of(call.command, result) != call.checksum
         differences = []
-        if changes := changed_parts(self.code, code_of(cls)):
+        if changes := changed_parts(in_this_python(self.code, cls), code_of(cls)):
             differences.append(f"under changed code ({parts_in_words(changes)})")
         if other_results:
             differences.append(f"with other results for {other_results:,} of them")

@@ -17,7 +17,7 @@ import msgspec
 
 from trex_paxos.core.levels import CODE_PRINTS_LEVEL, ORIGIN_LEVEL
 from trex_paxos.core.metadata.state import StateError
-from trex_paxos.runtime.code_fingerprint import Code, portable_code_of
+from trex_paxos.runtime.code_fingerprint import Code, older_checksums, portable_code_of
 from trex_paxos.service.definition.class_info import class_info_of
 from trex_paxos.service.definition.initial_state import can_change
 from trex_paxos.service.definition.methods import Method
@@ -111,6 +111,7 @@ def origin_of(service: Service) -> Origin:
 
     Call this at startup, because a deployment may replace the program's files later.
     """
+    older_checksums(service.cls)  # a later restore needs them
     methods = [method for _, method in sorted(service.methods.items())]
     codecs = [codec for codec in service.attributes.values() if codec]
     codecs += [codec for method in methods for codec in method.parameters.values()]

@@ -1,9 +1,9 @@
 """The names of lambdas and inner functions, which Python does not tell apart.
 
-Each function has two names. The *source checksum* is the same in each version of Python, and takes
-precedence. The *code name* contains a checksum of the bytecode. Release 0.3.0 stores and reads only
-the code name, and a module without source has only code names. The position of a function cannot
-serve as a name, because an edit could swap two functions.
+Each function has two names. The *source checksum* is recognized whichever version of Python has
+written it, and takes precedence. The *code name* contains a checksum of the bytecode. Release 0.3.0
+stores and reads only the code name, and a module without source has only code names. The position
+of a function cannot serve as a name, because an edit could swap two functions.
 """
 
 from __future__ import annotations
@@ -17,12 +17,13 @@ import inspect
 import re
 import types
 from collections.abc import Callable, Iterable, Iterator
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import islice, permutations
 from typing import Any, Final, TypeAlias
 from zlib import crc32
 
 from trex_paxos.runtime.code_fingerprint import syntax_of
+from trex_paxos.runtime.older_pythons import spellings
 from trex_paxos.service.definition.old_lambdas import CONSTANT_STEPS, Function, named_as_on_3_11
 
 _Codes: TypeAlias = dict[str, types.CodeType]
@@ -63,7 +64,11 @@ class InnerFunctions:
         the source, or "" if the source is unknown.
         """
         name = self._names.get(id(code))
-        return None if name is None else (name, self._checksums.get(id(code), ""))
+        return None if name is None else (name, self._checksums.get(id(code), [""])[-1])
+
+    def has_source(self, code: types.CodeType, checksum: str) -> bool:
+        """True if some version of Python gives the source of ``code`` this ``checksum``."""
+        return checksum in self._checksums.get(id(code), ())
 
     def find(self, name: str, checksum: str) -> types.CodeType | None:
         """Find the code that does the same as the stored function with ``name`` and ``checksum``.
@@ -75,7 +80,7 @@ class InnerFunctions:
         path = _COMPREHENSION.sub("", name.rpartition(" #")[0])
         alike = [it for it in self._codes if _COMPREHENSION.sub("", _path(it)) == path]
         if checksum and all(id(it) in self._checksums for it in alike):
-            same = [it for it in alike if self._checksums[id(it)] == checksum]
+            same = [it for it in alike if self.has_source(it, checksum)]
             if same:  # any of them would do
                 return next((it for it in same if it is _exactly(name, self._by_name)), same[0])
             if any(checksum in self._checksums_if_swapped(it) for it in alike):
@@ -104,7 +109,7 @@ class InnerFunctions:
             for order in islice(permutations(variables), _ORDERS_MAX):
                 for use, at in uses:
                     use.id = order[at]
-                found.add(_source_checksum(node))
+                found.update(_source_checksums(node))
             self._swapped[id(code)] = found
         return self._swapped[id(code)]
 
@@ -123,14 +128,16 @@ class InnerFunctions:
         return tree, {id(it): nodes[it] for it in self._codes if it in nodes}
 
     @cached_property
-    def _checksums(self) -> dict[int, str]:
-        return {key: _source_checksum(node) for key, node in self._parsed[1].items()}
+    def _checksums(self) -> dict[int, list[str]]:
+        return {key: _source_checksums(node) for key, node in self._parsed[1].items()}
 
     @cached_property
     def _by_name_on_3_11(self) -> _Codes:
         tree, nodes = self._parsed
         known = [(nodes[id(it)], it) for it in self._codes if id(it) in nodes]
-        return _named(named_as_on_3_11(tree, known, _code_checksum)) if tree else {}
+        return (
+            _named(named_as_on_3_11(tree, known, partial(_code_checksum, python=0))) if tree else {}
+        )
 
 
 def source_of(module: types.ModuleType) -> bytes:
@@ -203,8 +210,8 @@ def _compiled(tree: ast.Module) -> Iterator[types.CodeType]:
         todo += [each for each in code.co_consts if isinstance(each, types.CodeType)]
 
 
-def _source_checksum(node: Function) -> str:
-    """A checksum of a function's parameter names and body.
+def _source_checksums(node: Function) -> list[str]:
+    """The checksums of a function's parameter names and body in each Python, this one last.
 
     The defaults are left out, because the state stores them, and so are the parameters'
     annotations.
@@ -212,7 +219,8 @@ def _source_checksum(node: Function) -> str:
     given = node.args
     groups = given.posonlyargs, given.args, [given.vararg], given.kwonlyargs, [given.kwarg]
     names = [[each.arg for each in group if each] for group in groups]
-    return hashlib.blake2b(ascii([names, syntax_of(node.body)]).encode(), digest_size=8).hexdigest()
+    texts = dict.fromkeys(spellings(ascii([names, syntax_of(node.body)])))
+    return [hashlib.blake2b(text.encode(), digest_size=8).hexdigest() for text in texts]
 
 
 # --- by the bytecode ------------------------------------------------------------------------
@@ -250,17 +258,18 @@ def _position(code: types.CodeType) -> tuple[int, int]:
     return code.co_firstlineno, max(columns, default=0)
 
 
-def _code_checksum(code: types.CodeType) -> int:
-    """A checksum of the names, constants and operators in ``code``."""
+def _code_checksum(code: types.CodeType, python: int = -1) -> int:
+    """A checksum of the names, constants and operators in ``code``. ``python`` is the index of the
+    version in :func:`spellings` whose ``repr`` counts."""
     found: list[object] = [code.co_varnames, code.co_names]
     for step in dis.get_instructions(code):
         is_constant = step.opname in CONSTANT_STEPS and type(step.argval) in (int, float, str)
         if isinstance(step.argval, types.CodeType):
-            found.append(_code_checksum(step.argval))
+            found.append(_code_checksum(step.argval, python))
         elif is_constant or step.opname in ("COMPARE_OP", "IS_OP", "CONTAINS_OP"):
             found.append(step.argval)
         elif step.opname == "BINARY_OP" and step.argrepr != "[]":
             found.append(step.argrepr)
         elif step.opname.startswith("UNARY_"):
             found.append(step.opname)
-    return crc32(repr(found).encode())
+    return crc32(spellings(repr(found))[python].encode())

@@ -208,6 +208,11 @@ class Names:
             )
         return self._name_in(module, names[0]), names[1]
 
+    def has_source(self, function: types.FunctionType, checksum: str) -> bool:
+        """True if the stored ``checksum`` is that of the source of ``function``, as it is now."""
+        functions = self._functions_in(function.__globals__["__name__"])
+        return functions.has_source(function.__code__, checksum)
+
     def find_code(self, name: str, checksum: str) -> tuple[types.CodeType, dict[str, Any]]:
         """The code and the globals of the function that :meth:`names_of_code` has named.
 

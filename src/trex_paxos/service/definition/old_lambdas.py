@@ -14,6 +14,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, Final, TypeAlias
 from zlib import crc32
 
+from trex_paxos.runtime.older_pythons import spellings
+
 Function: TypeAlias = ast.Lambda | ast.FunctionDef | ast.AsyncFunctionDef
 _Comprehension: TypeAlias = ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp
 
@@ -130,7 +132,7 @@ class _Scope:
             self._add_loops(node)
             variables = [".0", *(name for name in targets if name not in self._captured)]
         whole = [tuple(dict.fromkeys(variables)), tuple(self._names), *self._found]
-        self.checksum: Final = crc32(repr(whole).encode())
+        self.checksum: Final = crc32(spellings(repr(whole))[0].encode())
 
     def _add_loops(self, node: _Comprehension) -> None:
         for loop in node.generators:

@@ -99,9 +99,10 @@ class ObjectMigration:
         """
         if not self._is_recorded:
             return
-        name_now, checksum_now = self._service.object_rules.names.names_of_code(function)
+        names = self._service.object_rules.names
+        name_now, checksum_now = names.names_of_code(function)
         if checksum and checksum_now:
-            is_edited = checksum != checksum_now
+            is_edited = not names.has_source(function, checksum)
         else:
             is_edited = name.removesuffix(" only") != name_now.removesuffix(" only")
         if is_edited:
