@@ -81,11 +81,20 @@ class Receipt(NamedTuple):
 class Order(NamedTuple):
     """A ``command`` to send, and how to answer. ``shown`` makes the answer from the command's
     result (default: the slot). If ``unmet`` is given, a transaction whose comparisons do not hold
-    fails with that reason."""
+    fails with that reason. ``otherwise`` has an error code, and the order to send after that error.
+    """
 
     command: Command | bytes
     shown: Callable[[Done], object] | None = None
     unmet: str = ""
+    otherwise: tuple[str, Order] | None = None
+
+    def next_after(self, receipt: Receipt) -> Order | None:
+        """The order to send next; None if ``receipt`` is the response."""
+        if self.otherwise is None or receipt.status == 200:
+            return None
+        error, order = self.otherwise
+        return order if msgspec.json.decode(receipt.body, type=Failure).error == error else None
 
     def receipt(self, data: bytes, slot: int) -> Receipt:
         """The response for ``data``, the encoded result of ``slot``. A rejected command gives an
@@ -127,8 +136,9 @@ def put_member(
 ) -> Order:
     """Add a member, or replace all its fields.
 
-    A member that exists stays in the ring, and keeps its `joined_slot`. One with a check or a grace
-    time also keeps its attributes `trex.*`, and its `state` and `lease` unless you give them.
+    A member that exists stays in the ring, and keeps its `joined_slot`. It keeps its `state` unless
+    you give one, or move the member to another lease. A member with a check or a grace time also
+    keeps its attributes `trex.*` and its `lease`.
     """
     check_name("id", about.id, NAME_BYTES_MAX)
     new = json_of(body, MemberFields)
@@ -143,10 +153,10 @@ def put_member(
     same = new.weight, new.state, new.attributes
     join = MemberJoin(name, new.address, new.zone, *same, tokens, lease)
     update = MemberUpdate(name, new.address or "", new.zone or "", *same, tokens or (), lease)
+    is_given = "state" in msgspec.json.decode(text_of(body) or "{}")
     if found and (marks := marks_of(found)) and not headers.none_match:
         # A state that was only copied from a GET, with the marks, is no operator's wish.
         copied = marks_of(replace(found, attributes=new.attributes))
-        is_given = "state" in msgspec.json.decode(text_of(body) or "{}")
         state = new.state if is_given and not (copied and copied.state == new.state) else None
         if is_given and state is None and new.state == "up" and marks.set_state:
             raise RefusedError(
@@ -156,8 +166,27 @@ def put_member(
                 "unclear whether you want to undo that. Nothing was changed. Read the member again",
             )
         return _keep_marks(found, replace(update, state=state, lease=lease or None), headers)
+    if not is_given:
+        if lease and not headers.none_match:
+            return _put_on_lease(join, update, headers)
+        update = replace(update, state=None)  # a repeated request must not end a drain
     conditional = _if(headers, MemberRangeCompare, name, update if headers.match else join)
     return conditional or Order(Txn((when.member(name, exists=True),), (update,), (join,)))
+
+
+def _put_on_lease(join: MemberJoin, move: MemberUpdate, headers: IfHeaders) -> Order:
+    """Keep the state of a member that is on the lease already. Otherwise ``join`` or ``move`` it.
+    A transaction has only two branches, and the listener's state may be too old to choose them, so
+    the move is a second transaction."""
+    is_on_lease, repeat = when.member(join.id, lease=join.lease), replace(move, state=None)
+    if moving := _if(headers, MemberRangeCompare, join.id, move):
+        assert isinstance(moving.command, Txn)
+        staying = Txn((*moving.command.compare, is_on_lease), (repeat,))
+        return Order(staying, unmet=moving.unmet, otherwise=("precondition_failed", moving))
+    joining = Order(Txn((is_on_lease,), (repeat,), (join,)))
+    # The old lease may expire between the two transactions.
+    moving = Order(Txn((is_on_lease,), (repeat,), (move,)), otherwise=(Reason.NOT_FOUND, joining))
+    return joining._replace(otherwise=(Reason.EXISTS, moving))
 
 
 def _keep_marks(found: Member, update: MemberUpdate, headers: IfHeaders) -> Order:

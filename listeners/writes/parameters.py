@@ -133,8 +133,9 @@ class IfHeaders(OnceHeaders, frozen=True):
 
 
 class MemberFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """All fields of a member. Those left out get their defaults. `id`, `node` and the slots are
-    ignored, so that the answer of a GET can be sent back."""
+    """All fields of a member. Those left out get their defaults, except that `state` stays unless
+    the member moves to another lease. `id`, `node` and the slots are ignored, so that the answer of
+    a GET can be sent back."""
 
     address: Annotated[str, Meta(min_length=1)] | None = None
     zone: Annotated[str, Meta(min_length=1)] | None = None

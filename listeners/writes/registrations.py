@@ -123,6 +123,8 @@ class RegistrationRoutes:
         if found and (marks := _own_marks(found, lease)):
             _check_repeat(found, marks, new)
             await sender.renew(lease, about.wait_s)
+            if _has_stopped(marks):
+                marks = decisions.with_health(marks, _STARTING, _time_ms())
             return await self._write(
                 request, about, found, replace(fields, tokens=found.tokens), marks
             )
@@ -147,7 +149,8 @@ class RegistrationRoutes:
         """Report the health of a registered member, and renew its lease.
 
         After 404 `lease_not_found`, register again with a new lease. After 404 `not_found`, an
-        operator has removed the member, so do not register again.
+        operator has removed the member, so do not register again. After a `stopped` report, other
+        reports get 409 `not_held` until you repeat the registration.
         """
         about, body = await self._admit(request)
         report = json_of(body, HealthReport)
@@ -160,6 +163,12 @@ class RegistrationRoutes:
             why = (
                 f"lease: {about.id!r} is not registered with {about.lease}. Use the lease of your "
                 "request to /v1/registrations"
+            )
+            raise RefusedError(409, "not_held", why)
+        if report.status != "stopped" and _has_stopped(marks):  # it may be an older report
+            why = (
+                f"Member {about.id!r} has reported `stopped`. To serve again, first repeat your "
+                "request to /v1/registrations. You can use the same lease"
             )
             raise RefusedError(409, "not_held", why)
         await self._holders.sender.renew(about.lease, about.wait_s)
@@ -202,6 +211,11 @@ def health_after(report: HealthReport, marks: Marks, now_ms: int) -> Health:
     is_late = marks.cause is Cause.STARTING and now_ms - marks.since_ms >= OVERDUE_MS
     cause = Cause.OVERDUE if is_late or marks.cause is Cause.OVERDUE else Cause.STARTING  # C2
     return Health("stopped", cause.value + error)
+
+
+def _has_stopped(marks: Marks) -> bool:
+    """True after a `stopped` report. A member that is starting is stopped too, but has a cause."""
+    return marks.down == "stopped" and marks.cause is None
 
 
 def _own_marks(found: Member, lease: int) -> Marks | None:

@@ -119,7 +119,10 @@ class WriteSender:
                     # The prefixes that the leader has refused may be the caller's.
                     raise RefusedError(403, "forbidden", str(error)) from None
                 raise _refusal(error) from None
-            return order.receipt(outcome.body, outcome.slot)
+            receipt = order.receipt(outcome.body, outcome.slot)
+            if following := order.next_after(receipt):
+                return await self.send(following, caller, wait_s, has_key=goes_on)
+            return receipt
 
         call = submit_for(driver, caller, data, until_s - anyio.current_time())
         return await settled(call, goes_on=has_key)

@@ -38,9 +38,8 @@ async def test_reports_decide_the_state_and_only_changes_are_written(web, client
         ("failing", ("down", "starting")),
         ("passing", ("up", None)),
         ("failing", ("down", "failing")),
-        ("stopped", ("down", "stopped")),
-        ("failing", ("down", "starting")),
         ("passing", ("up", None)),
+        ("stopped", ("down", "stopped")),
     ):
         assert await report(web, "web/1", lease, status, error="first") == shown
         member = await client.member("web/1")
@@ -50,6 +49,31 @@ async def test_reports_decide_the_state_and_only_changes_are_written(web, client
     await web.delete(f"leases/{lease}")
     assert await client.member("web/1") is None
     assert await report(web, "web/1", lease, "passing") == (404, "lease_not_found")
+
+
+@pytest.mark.parametrize("grace_ms", [0, 3_600_000])
+async def test_after_stopped_only_a_registration_lets_reports_count_again(web, client, grace_ms):
+    name = f"late-{grace_ms}"
+    lease = await registered(web, name, grace_ms=grace_ms)
+    for _ in range(2):  # while it is starting, and when it is up
+        assert await report(web, name, lease, "stopped") == ("down", "stopped")
+        stopped = await client.member(name)
+        for status in ("passing", "failing"):
+            assert await report(web, name, lease, status) == (409, "not_held")
+        assert await client.member(name) == stopped
+        again = await web.put(f"registrations/{name}?lease={lease}", {"grace_ms": grace_ms})
+        assert again.json == {"state": "down", "why": "starting"}
+        assert await report(web, name, lease, "failing") == ("down", "starting")
+        assert await report(web, name, lease, "passing") == ("up", None)
+
+
+async def test_a_drain_survives_a_stop_and_a_repeated_registration(web, client):
+    lease = await registered(web, "paused")
+    await client.update("paused", state="draining")
+    await report(web, "paused", lease, "stopped")
+    assert await report(web, "paused", lease, "passing") == (409, "not_held")
+    await web.put(f"registrations/paused?lease={lease}")
+    assert await report(web, "paused", lease, "passing") == ("draining", "drained")
 
 
 async def test_a_failure_with_any_error_fits_beside_the_largest_attributes(web, client):

@@ -17,6 +17,7 @@ from trex_paxos.listeners import Listener
 from trex_paxos.listeners.http.app import application
 from trex_paxos.listeners.writes import sender
 from trex_paxos.listeners.writes.routes import TXN_BYTES_MAX
+from trex_paxos.listeners.writes.sender import WriteSender
 from trex_paxos.runtime.http.server import serving as serving_app
 from trex_paxos.voters import do
 from trex_paxos.voters.driver.driver import Driver
@@ -140,7 +141,7 @@ async def test_a_member_is_added_replaced_and_removed(web, client):
         **dict.fromkeys(("address", "zone", "tokens")),
         "id": "m/1",
         "weight": 1,
-        "state": "up",
+        "state": "down",
         "attributes": {},
         "lease": 0,
         "joined_slot": joined.json["slot"],
@@ -148,6 +149,63 @@ async def test_a_member_is_added_replaced_and_removed(web, client):
     }
     assert (await web.delete("members/m%2F1")).status == 200
     assert (await web.delete("members/m%2F1")).error == (404, "not_found")
+
+
+@pytest.mark.parametrize("headers", [{}, {"if_match": "*"}], ids=["always", "if-match"])
+@pytest.mark.parametrize("state", ["draining", "down", "joining"])
+async def test_only_a_named_state_or_another_lease_ends_a_drain(web, client, state, headers):
+    first, second = await web.grant(), await web.grant()
+    assert (await web.put(f"members/repeated?lease={first}")).status == 200
+    for weight, (lease, body, after) in enumerate(
+        (
+            (first, {}, state),
+            (first, {"state": "up"}, "up"),
+            (second, {}, "up"),
+            (first, {"state": "down"}, "down"),
+            (0, {}, state),
+            (0, {}, state),
+            (0, {"state": "up"}, "up"),
+            (first, {}, "up"),
+        ),
+        start=2,
+    ):
+        await client.update("repeated", state=state)
+        path = f"members/repeated?lease={lease}" if lease else "members/repeated"
+        assert (await web.put(path, body | {"weight": weight}, **headers)).status == 200
+        found = await client.member("repeated")
+        assert (found.state, found.lease, found.weight) == (after, lease, weight)
+    await client.leave("repeated")
+
+
+async def test_a_move_to_another_lease_obeys_its_conditions(web, client):
+    first, second = await web.grant(), await web.grant()
+    assert (await web.put(f"members/moved?lease={first}", if_match="*")).status == 412
+    tag = f'"{(await web.put(f"members/moved?lease={first}", if_none_match="*")).json["slot"]}"'
+    await client.update("moved", state="draining")
+    before = await client.member("moved")
+    for lease in (first, second):
+        for headers in ({"if_match": tag}, {"if_none_match": "*"}):
+            assert (await web.put(f"members/moved?lease={lease}", **headers)).status == 412
+    assert await client.member("moved") == before
+    await client.leave("moved")
+
+
+async def test_a_member_whose_old_lease_ends_during_the_move_joins(web, client, monkeypatch):
+    first, second = await web.grant(), await web.grant()
+    await web.put(f"members/expires?lease={first}")
+    original, sent = WriteSender.send, []
+
+    async def send(sender, order, *arguments, **more):
+        sent.append(order)
+        if len(sent) == 2:
+            await client.revoke(first)
+        return await original(sender, order, *arguments, **more)
+
+    monkeypatch.setattr(WriteSender, "send", send)
+    assert (await web.put(f"members/expires?lease={second}")).status == 200
+    found = await client.member("expires")
+    assert found.lease == second and found.joined_slot == found.updated_slot
+    await client.leave("expires")
 
 
 async def test_a_lease_holds_keys_and_members_until_it_is_revoked(web, client):
