@@ -25,21 +25,25 @@ class Cache:
 
     async def get(self, key: str) -> bytes | None:
         """The value of ``key``, or None. Raises OSError if its server does not answer."""
-        return await self._ask(key, b"mg %b v\r\n" % self._stored_as(key))
+        owner = self.owner(key)
+        stamp = self._listener.cache_stamp(key, owner.id)
+        stored = await self._ask(owner, b"mg %b v\r\n" % key.encode())
+        if stored is None or stamp is None:
+            return None
+        # An older value may have been overwritten while another server had the key. The stamp
+        # cannot be part of the key, because listeners' stamps differ.
+        slot, _, value = stored.partition(b" ")
+        return value if int(slot) >= stamp else None
 
     async def set(self, key: str, value: bytes) -> None:
         """Store a value. Raises OSError if the server of ``key`` does not answer."""
-        await self._ask(key, b"ms %b %d\r\n%b\r\n" % (self._stored_as(key), len(value), value))
+        stored = b"%d %b" % (self._listener.applied, value)
+        await self._ask(
+            self.owner(key), b"ms %b %d\r\n%b\r\n" % (key.encode(), len(stored), stored)
+        )
 
-    def _stored_as(self, key: str) -> bytes:
-        """A server that stands in must not give what it has kept from the owner's last absence."""
-        if not self.owner(key).stands_in:
-            return key.encode()
-        absent = self._listener.state.members[self._listener.ring.replicas(key)[0]]
-        return f"{key}@{absent.updated_slot}".encode()
-
-    async def _ask(self, key: str, request: bytes) -> bytes | None:
-        address = self.owner(key).address or ""
+    async def _ask(self, owner: Pick, request: bytes) -> bytes | None:
+        address = owner.address or ""
         server = self._idle.pop(address, None)
         try:
             with anyio.fail_after(TIMEOUT_S):

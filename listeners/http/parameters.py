@@ -127,6 +127,7 @@ class OfPick(OfRingKey, frozen=True, kw_only=True):
     count: Annotated[
         int, Meta(description="The maximum number of members in `picks`.", ge=1, le=PICKS_MAX)
     ] = 1
+    stamp: Annotated[bool, Meta(description="Add `cache_stamp` to the response.")] = False
 
 
 class OfGroupKey(ReadParameters, frozen=True, kw_only=True):

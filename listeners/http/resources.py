@@ -191,8 +191,14 @@ def _owner(listener: Listener, about: OfRingKey, _access: ReadAccess) -> Content
 def _pick(listener: Listener, about: OfPick, _access: ReadAccess) -> Content:
     """Find the member to send a request to: the first one clockwise from the key that serves."""
     view = listener.last_known()  # with `read=stale`, the listener need not be ready
-    picks = view.picks(about.key, about.count, _known_ring(listener, about))
-    return responses.pick_answer(about.key, picks, view.applied)
+    ring = _known_ring(listener, about)
+    picked = responses.pick_answer(
+        about.key, view.picks(about.key, about.count, ring), view.applied
+    )
+    if not about.stamp:
+        return picked
+    stamp = None if picked.id is None else view.cache_stamp(about.key, picked.id, ring)
+    return msgspec.structs.replace(picked, cache_stamp=stamp)
 
 
 def _route(listener: Listener, about: OfGroupKey, _access: ReadAccess) -> Content:

@@ -197,6 +197,14 @@ class PickAnswer(msgspec.Struct, frozen=True):
     surely_serves: bool
     stands_in: bool
     picks: tuple[Pick, ...]
+    cache_stamp: Annotated[
+        int | UnsetType | None,
+        Meta(
+            description="Only with `stamp=true`. Store `as_of` with each value that you cache at "
+            "the member `id`, and use the value only if that slot is at least this stamp. Null if "
+            "no member serves."
+        ),
+    ] = UNSET
 
 
 def pick_answer(key: str, picks: tuple[Pick, ...], slot: int) -> PickAnswer:

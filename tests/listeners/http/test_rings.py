@@ -224,6 +224,25 @@ async def test_a_pick_is_waited_for_until_its_own_ring_changes(rings):
     assert (nobody["id"], nobody["picks"]) == (None, [])
 
 
+async def test_a_stamp_outdates_what_was_cached_before_the_key_moved(rings):
+    async def pick(query="&stamp=true"):
+        return (await rings.web.ask(f"/v1/ring/pick?ring=cache&key=k{query}")).json
+
+    assert "cache_stamp" not in await pick("")
+    cached = await pick()
+    await rings.add(engine(MemberUpdate("a", state="draining")))  # in another ring
+    assert (await pick())["cache_stamp"] <= cached["as_of"]
+    last_at = {cached["id"]: cached["as_of"]}
+    for state in ("draining", "up", "draining", "up"):
+        await rings.add(engine(MemberUpdate(cached["id"], state=state)))
+        now = await pick()
+        assert last_at.get(now["id"], 0) < now["cache_stamp"] <= now["as_of"]
+        assert now["cache_stamp"] == rings.listener.cache_stamp("k", now["id"], "cache")
+        last_at[now["id"]] = now["as_of"]
+    await rings.add(engine(MemberLeave("cache/1")), engine(MemberLeave("cache/2")))
+    assert (await pick())["cache_stamp"] is None
+
+
 async def test_a_wait_for_owners_ends_when_a_node_goes_down_or_returns(here):  # noqa: F811
     async def owners_after_changes():
         path = f"/v1/ring/owner?ring=s&key=k&after={here.listener.applied}&wait=5m"
