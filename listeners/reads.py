@@ -36,8 +36,8 @@ else:
     groups = AddOnModule("partitions.core.view")
 
 FROZEN_MS: Final = 5000
-"""A listener that no longer follows the cluster refuses reads once its state is this old. The last
-reads of an ordinary shutdown come sooner."""
+"""A listener that no longer follows the cluster refuses reads once its state is this old, but no
+sooner than this long after a close. The last reads of an ordinary shutdown come sooner."""
 CHECK_S: Final = 0.5
 """Reads check at most this often whether the listener still follows, because that is slow."""
 
@@ -118,7 +118,8 @@ class MemoryReads(ABC):
     - :class:`NotReadyError` before the listener has caught up (see :attr:`state`), and while it
       has diverged from the voters.
     - :class:`ListenerStoppedError` if the listener no longer follows the cluster, for example
-      because it was closed, and its state is 5 seconds old.
+      because it was closed, and its state is 5 seconds old. After a close, the 5 seconds count
+      from the close.
     - The listener's failure, once it has failed.
 
     The listener's position and :attr:`status` stay readable. An outage of the voters does not stop
@@ -148,6 +149,10 @@ class MemoryReads(ABC):
         """Why the listener no longer follows the cluster; "" if it still does."""
 
     @abstractmethod
+    def _closed_for_ms(self) -> float:
+        """The time since the listener was closed; infinite if it was not closed."""
+
+    @abstractmethod
     def _check_has_slot(self) -> None:
         """Raise :class:`NotReadyError` unless the program may read a state that has not caught
         up."""
@@ -158,7 +163,8 @@ class MemoryReads(ABC):
         if why := self._why_frozen():
             if (age_ms := replica.age_ms()) < 0:  # no voter has ever confirmed the state
                 age_ms = int((monotonic() - self._opened_at_s) * 1000)
-            if age_ms >= FROZEN_MS:
+            # In an outage of the voters, the state is old even before the close.
+            if min(age_ms, self._closed_for_ms()) >= FROZEN_MS:
                 raise self._frozen_error(
                     f"listener {self._own_name()} no longer follows the cluster, because {why}. "
                     "Read a listener only while it is open, in the process that opened it"

@@ -2,11 +2,13 @@
 
 import asyncio
 import os
+from types import SimpleNamespace
 
 import pytest
 
 from trex_paxos import open_listener, open_listener_blocking
 from trex_paxos.listeners import ListenerStoppedError, reads
+from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.testing import open_cluster_blocking
 
 SOON_S = 30
@@ -67,6 +69,40 @@ def test_a_closed_blocking_listener_has_a_state_only_until_that_is_old(access, m
     for read in READS.values():
         with pytest.raises(ListenerStoppedError):
             read(listener)
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """The voters have been silent for an hour. The test advances ``now_ms``."""
+    clock = SimpleNamespace(now_ms=1)
+    monkeypatch.setattr(reads, "FROZEN_MS", 5000)
+    monkeypatch.setattr(ListenerReplica, "age_ms", lambda _: 3_600_000)
+    monkeypatch.setattr("trex_paxos.listeners.listener.clock_ms", lambda: clock.now_ms)
+    return clock
+
+
+def check_readable_for_5_s(listener, clock):
+    clock.now_ms += 4999
+    assert listener.state.config["flag"].value == "on"
+    clock.now_ms += 1
+    with pytest.raises(ListenerStoppedError, match="it was closed"):
+        _ = listener.state
+
+
+async def test_in_an_outage_the_last_reads_count_from_the_close(access, clock):
+    async with open_listener(*access, name="other") as other:  # it keeps the shared replica running
+        await other.wait_ready(SOON_S)
+        async with open_listener(*access, name="web") as listener:
+            await listener.wait_ready(SOON_S)
+            clock.now_ms += 60_000
+        check_readable_for_5_s(listener, clock)
+    check_readable_for_5_s(other, clock)
+
+
+def test_in_an_outage_the_last_blocking_reads_count_from_the_close(access, clock):
+    with open_listener_blocking(*access, name="web") as listener:
+        listener.wait_ready(SOON_S)
+    check_readable_for_5_s(listener, clock)
 
 
 async def test_a_listener_refuses_reads_in_another_process(access, monkeypatch):
