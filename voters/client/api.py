@@ -95,8 +95,9 @@ class Client(BaseClient):
         block for the same name waits for the outer block, even on the same client.
 
         If the lock is lost, the block is cancelled and raises :class:`Fenced`. A paused process
-        notices the loss late, so pass the fencing token to the resource that you are protecting
-        (see :class:`TokenGuard`). For example:
+        notices the loss late, and the lock's lease can expire while the block is still stopping. So
+        pass the fencing token to the resource that you are protecting (see :class:`TokenGuard`).
+        For example:
 
             async with client.lock("nightly-report", deadline_s=30) as lock:
                 print("writing the report with fencing token", lock.token)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from pathlib import Path
@@ -25,7 +26,7 @@ from trex_paxos.runtime.aio.loop_thread import (
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.voters.client.api import Client, connect
 from trex_paxos.voters.client.leases import HeldLease
-from trex_paxos.voters.client.locks import TTL_MS, HeldClaim
+from trex_paxos.voters.client.locks import TTL_MS, HeldClaim, take_own
 from trex_paxos.voters.client.marked import (
     CHECK_FAILURES,
     CHECK_INTERVAL_S,
@@ -356,12 +357,12 @@ class BlockingBarrier:
         self._client = client
         self._name = name
         self._ttl_ms = ttl_ms
-        self._closed: list[AbstractContextManager[HeldClaim]] = []
+        self._closed: list[tuple[object, AbstractContextManager[HeldClaim]]] = []
 
     def __enter__(self) -> HeldClaim:
         lock = self._client.read_lock(self._name, ttl_ms=self._ttl_ms)
         held = lock.__enter__()
-        self._closed.append(lock)
+        self._closed.append((threading.current_thread(), lock))
         return held
 
     def __exit__(
@@ -370,7 +371,7 @@ class BlockingBarrier:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._closed.pop().__exit__(kind, error, traceback)
+        take_own(self._closed, threading.current_thread()).__exit__(kind, error, traceback)
 
     def wait(self, *, deadline_s: float | None = None) -> None:
         """As :meth:`Barrier.wait`."""

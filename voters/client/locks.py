@@ -7,8 +7,9 @@ died, gave up, or never learned whether its claim arrived. A waiting client send
 renewals.
 
 The block that holds the lock is cancelled as soon as the client can no longer be sure that it holds
-it. A paused process notices this late, so the protected resource should check the fencing token:
-see :class:`TokenGuard`.
+it. The lease is then no longer renewed, but is revoked only after the block has ended. A paused
+process notices a loss late, and the lease can expire before the block ends, so the protected
+resource should check the fencing token: see :class:`TokenGuard`.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from trex_paxos.core.request_errors import (
     Unavailable,
     permanent,
 )
-from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.runtime.aio.own_task import in_own_task, stop_block
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.leases import HeldLease, LeaseKeeper
 from trex_paxos.voters.client.lost_event import LostEvent
@@ -101,6 +102,21 @@ class HeldClaim:
         if not self.held:
             raise _fenced(self.name)
         return self.token
+
+
+def overdue_s(held: HeldClaim) -> float:
+    """Seconds since the client stopped being sure of the lease behind ``held``, or else 0."""
+    return max(0.0, clock_s() - held._lease.sure_until_s)  # noqa: SLF001 - same module
+
+
+def take_own[T](blocks: list[tuple[object, T]], owner: object) -> T:
+    """Remove and return the newest of the open ``blocks`` that the task or thread ``owner`` has
+    entered, or the newest of all if it has entered none. Exiting the block of another owner would
+    release a lock that is still in use."""
+    newest_first = blocks[::-1]
+    entry = next((each for each in newest_first if each[0] is owner), newest_first[0])
+    blocks.remove(entry)
+    return entry[1]
 
 
 def _fenced(name: str) -> Fenced:
@@ -198,7 +214,7 @@ async def hold(
         sent_s = clock_s()
         with _too_late_at(ends, name, since):  # if the lease was granted, it expires unrenewed
             lease = (await client.grant(lease_ms, deadline_s=call_s())).slot
-        claim = 0
+        claim, held = 0, None
         patience_s, shield, is_done = RELEASE_S, True, False
         try:
             async with keeper.keep(lease, ttl_ms, sent_s) as kept:
@@ -231,6 +247,9 @@ async def hold(
                     if is_lost:  # and the watch was cancelled before raising Fenced
                         raise _why_lost(keeper, name)
                     patience_s, shield, is_done = client.driver.deadline_s, False, True
+        except Exception:
+            await _stop_work(keeper, held)
+            raise
         finally:
             with anyio.CancelScope(shield=shield):
                 was_gone = await _release(client, name, lease, claim, patience_s)
@@ -240,6 +259,15 @@ async def hold(
                 raise _fenced(name)
             return
         # The lease ended before the claim arrived, or while the claim waited: queue again.
+
+
+async def _stop_work(keeper: LeaseKeeper, held: HeldClaim | None) -> None:
+    """End the block of ``held``, if it has begun. Otherwise the release would let the next holder
+    begin while the block is still stopping."""
+    # A closed client can release nothing, and its program may never exit the block.
+    if held is not None and not keeper.is_closed:
+        with anyio.CancelScope(shield=True):
+            await stop_block()
 
 
 @contextmanager
@@ -287,7 +315,11 @@ async def _watch(
     async with anyio.create_task_group() as group:
 
         async def see_end() -> None:
-            await client.driver.changed("claim", str(claim), token, float("inf"))
+            try:
+                await client.driver.changed("claim", str(claim), token, float("inf"))
+            except TrexError:  # the renewals end too, and a thread learns of that only by `lost`
+                keeper.lose(lease)
+                raise
             keeper.lose(lease)
 
         group.start_soon(see_end)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
@@ -13,7 +14,7 @@ from trex_paxos.core.access import may_read, why_unreadable
 from trex_paxos.core.request_errors import NotGranted, Rejected, Unauthorized
 from trex_paxos.runtime.aio.wrong_with import AsyncOnly
 from trex_paxos.voters.client.base import BaseClient
-from trex_paxos.voters.client.locks import HeldClaim
+from trex_paxos.voters.client.locks import HeldClaim, take_own
 from trex_paxos.voters.driver.arguments import as_sent
 from trex_paxos.voters.driver.driver import known_grant
 
@@ -40,12 +41,12 @@ class Barrier(AsyncOnly):
         self._client = client
         self._name: str = as_sent(name)  # it is compared with the names that the voters report
         self._read_lock = read_lock
-        self._closed: list[AbstractAsyncContextManager[HeldClaim]] = []
+        self._closed: list[tuple[object, AbstractAsyncContextManager[HeldClaim]]] = []
 
     async def __aenter__(self) -> HeldClaim:
         lock = self._read_lock()
         held = await lock.__aenter__()
-        self._closed.append(lock)
+        self._closed.append((asyncio.current_task(), lock))
         return held
 
     async def __aexit__(
@@ -54,7 +55,7 @@ class Barrier(AsyncOnly):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        await self._closed.pop().__aexit__(kind, error, traceback)
+        await take_own(self._closed, asyncio.current_task()).__aexit__(kind, error, traceback)
 
     async def wait(self, *, deadline_s: float | None = None) -> None:
         """Wait until the barrier is open.

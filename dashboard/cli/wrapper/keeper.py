@@ -30,7 +30,7 @@ from trex_paxos.dashboard.cli.wrapper.job import (
     start,
 )
 from trex_paxos.voters.client import Client, Fenced, NotGranted
-from trex_paxos.voters.client.locks import HeldClaim
+from trex_paxos.voters.client.locks import HeldClaim, overdue_s
 
 VARIABLE: Final = "TREX_FENCING_TOKEN"
 LINGER_S: Final = 0.5
@@ -166,12 +166,12 @@ class JobKeeper:
         try:
             await self._until(lambda: self._code is not None or self._abandoned)
             if self._abandoned or self._must_end:
-                await self._end_all()
+                await self._end_all(held)
             elif not self._job.leave_background:
                 await self._stay_for_background(held)
-        except asyncio.CancelledError, Fenced:
+        except asyncio.CancelledError:
             self._front.report(JobEvent.NOTICE, f"{held.name!r} was lost. The command gets SIGTERM")
-            await self._end_all()
+            await self._end_all(held)
             raise
 
     def _start(self, variables: dict[str, str]) -> None:
@@ -189,8 +189,8 @@ class JobKeeper:
         """
         with anyio.move_on_after(LINGER_S):
             await self._until(lambda: self._childless)
-        if not self._childless and (left := processes.descendants()):
-            held.ensure()
+        # Not `ensure`: the cancellation that follows a loss would interrupt the handling of Fenced.
+        if not self._childless and (left := processes.descendants()) and held.held:
             self._front.report(
                 JobEvent.NOTICE,
                 f"the command has left processes running ({', '.join(map(str, left[:10]))}). "
@@ -201,13 +201,16 @@ class JobKeeper:
             self._front.report(JobEvent.LEFT, self._code)
         await self._until(lambda: self._childless)
 
-    async def _end_all(self) -> None:
-        after_s = self._job.kill_after_s
+    async def _end_all(self, held: HeldClaim) -> None:
+        # The lease has room for `kill_after_s` from the loss, which a paused process notices late.
+        after_s = max(0.0, self._job.kill_after_s - overdue_s(held))
         with anyio.CancelScope(shield=True):
             if await anyio.to_thread.run_sync(
                 processes.end_descendants, after_s, lambda: self._childless
             ):
-                notice = f"the command still ran {after_s:g} s after SIGTERM, and was killed"
+                notice = (
+                    f"the command still ran {round(after_s, 1):g} s after SIGTERM, and was killed"
+                )
                 self._front.report(JobEvent.NOTICE, notice)
 
     async def _until(self, condition: Callable[[], bool]) -> None:

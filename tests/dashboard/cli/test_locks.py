@@ -11,6 +11,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from functools import partial
 from pathlib import Path
 
@@ -272,6 +273,35 @@ def test_a_command_may_take_its_time_after_sigterm(client, start):
     client.revoke(client.locks().rows[0].lease)
     assert trex.out.line() == "term"
     assert trex.communicate("done\n", SOON_S)[0] == "done\n" and trex.returncode == LOST
+
+
+def pause(trex, keeper, seconds):
+    """Stop ``trex`` and its ``keeper``, as a frozen machine would, but let the command run."""
+    for pid in (trex.pid, keeper):
+        os.kill(pid, signal.SIGSTOP)
+        until(lambda pid=pid: state(pid) == "T")
+    time.sleep(seconds)
+    for pid in (keeper, trex.pid):
+        os.kill(pid, signal.SIGCONT)
+
+
+def test_after_a_pause_the_lock_stays_taken_until_the_command_has_stopped(client, start):
+    script = "trap 'echo term; read line; exit' TERM; echo $PPID; read line"
+    trex = start(*LOCK, "--ttl", "3", "--kill-after", "600", "--", "sh", "-c", script)
+    pause(trex, int(trex.out.line()), 3)
+    assert trex.out.line() == "term"
+    assert len(client.locks()) == 1
+    trex.communicate("done\n", SOON_S)
+    assert trex.returncode == LOST and len(client.locks()) == 0
+
+
+def test_a_pause_counts_towards_the_time_that_a_command_has_to_stop(start):
+    script = f"echo $PPID; {STUBBORN}"
+    trex = start(*LOCK, "--ttl", "3", "--kill-after", "1", "--", "sh", "-c", script)
+    keeper, _ = (int(trex.out.line()) for _ in range(2))
+    pause(trex, keeper, 4)
+    code, err = result(trex)
+    assert code == LOST and "still ran 0 s after SIGTERM" in err
 
 
 def test_the_command_and_nothing_else_ends_when_the_keeper_is_killed(start):

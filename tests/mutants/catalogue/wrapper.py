@@ -66,4 +66,12 @@ MUTANTS = (
         "if False:",
         "partitions/tools/test_partition_views.py::test_sigkill_comes_before_a_lost_lease_ends",
     ),
+    one(
+        "handover-before-sigkill",
+        "after a pause, SIGKILL still comes before the lease can expire",
+        KEEPER,
+        " - overdue_s(held))",
+        ")",
+        "dashboard/cli/test_locks.py::test_a_pause_counts_towards_the_time_that_a_command_has_to_stop",
+    ),
 )

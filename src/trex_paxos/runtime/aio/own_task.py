@@ -11,8 +11,9 @@ import functools
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextvars import ContextVar
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Generic, NoReturn, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, ParamSpec, TypeVar
 
 import anyio
 import anyio.lowlevel
@@ -25,6 +26,7 @@ T = TypeVar("T")
 _tasks: Final[dict[asyncio.Task[None], BaseException | None]] = {}
 """The running tasks, each with the error that the task's ``async with`` block has raised. The event
 loop holds only weak references to tasks."""
+_block: Final[ContextVar[_InOwnTask[Any]]] = ContextVar("block")
 
 
 def error_of_block() -> BaseException | None:
@@ -35,6 +37,13 @@ def error_of_block() -> BaseException | None:
     except RuntimeError:  # no loop runs in a child that was forked inside the block
         return None
     return _tasks.get(task) if task else None
+
+
+async def stop_block() -> None:
+    """Cancel the ``async with`` block, and wait until it has ended. A failing function of
+    :func:`in_own_task` calls this before it frees what the block relies on. A block in a thread
+    cannot be cancelled, so it is only awaited."""
+    await _block.get()._stop()  # noqa: SLF001 - same module
 
 
 def is_open_in_this_loop(name: str) -> bool:
@@ -64,7 +73,8 @@ def in_own_task(
     the block is cancelled is ``function`` cancelled at the ``yield``.
 
     If ``function`` fails during the block, the task that entered the block is cancelled, and the
-    failure is raised at the end of the block.
+    failure is raised at the end of the block. That cancellation comes after the function's
+    clean-up, unless the function calls :func:`stop_block`.
     """
     manager = asynccontextmanager(function)
 
@@ -154,7 +164,7 @@ class _InOwnTask(AsyncOnly, AbstractAsyncContextManager[T], Generic[T]):
     async def _run(
         self, manager: AbstractAsyncContextManager[T], opened: asyncio.Future[T]
     ) -> None:
-        with self._scope:
+        with _block.set(self), self._scope:
             async with manager as value:
                 opened.set_result(value)
                 await self._leave.wait()
@@ -163,11 +173,18 @@ class _InOwnTask(AsyncOnly, AbstractAsyncContextManager[T], Generic[T]):
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         """Called when the task has ended. Cancels the block if that is still running."""
-        # A cancelled task, as at the loop's shutdown, has no failure to report. If the owner has
-        # ended, the task that exits the block gets the failure.
-        if not self._leave.is_set() and not task.cancelled() and not self._owner.done():
+        if not task.cancelled():  # as at the loop's shutdown, with no failure to report
+            self._cancel_owner()
+
+    def _cancel_owner(self) -> None:
+        # If the owner has ended, the task that exits the block gets the failure.
+        if not self._leave.is_set() and not self._owner.done():
             self._cancelled_owner = True
             self._owner.cancel()
+
+    async def _stop(self) -> None:
+        self._cancel_owner()
+        await self._leave.wait()
 
     async def __aexit__(
         self,
@@ -193,7 +210,7 @@ class _InOwnTask(AsyncOnly, AbstractAsyncContextManager[T], Generic[T]):
             _tasks[self._task] = error
         self._leave.set()
         cancelled = isinstance(error, asyncio.CancelledError)
-        # `_ended` has cancelled the owner only to interrupt the block. Unless that is taken back, a
+        # The owner was cancelled only to interrupt the block. Unless that is taken back, a
         # timeout or task group around the block would take the owner for cancelled from outside.
         if self._cancelled_owner and asyncio.current_task() is self._owner:
             if not cancelled:  # the block ended before the cancellation arrived
