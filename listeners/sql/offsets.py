@@ -8,7 +8,7 @@ DuckDB knows the types involved, so this module looks for such casts in its quer
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from trex_paxos.listeners.sql.allowed import nodes_of
@@ -26,27 +26,70 @@ _UTC: Final = re.compile(r"(?i)(Etc/)?(Z|Zulu|UTC|UCT|Universal|GMT|Greenwich)?[
 _TIMESTAMPS: Final = frozenset(
     ("TIMESTAMP", "DATETIME", "TIMESTAMP_S", "TIMESTAMP_MS", "TIMESTAMP_NS")
 )
+_ZONED_TYPES: Final = frozenset(("TIMESTAMPTZ", "TIMESTAMP WITH TIME ZONE", "TIMESTAMPTZ_NS"))
+_AMBIGUOUS: Final = re.compile(rf"(?i)(?<![a-z/_])({'|'.join(AMBIGUOUS_ZONES)})(?![a-z/_]|\d[a-z])")
+"""Matches an abbreviation in a text, but not in a full name such as CST6CDT."""
+_ZONE_ARGUMENT: Final = {"timezone": 0, "time_bucket": 2, "make_timestamptz": 6}
+"""The functions that take a zone, and the position of that argument."""
+_JOINING: Final = frozenset(("||", "concat", "concat_ws", "list_value"))
 
 
 def zoned_texts(nodes: object, values: Mapping[str, object]) -> list[str]:
     """The times with a zone other than UTC among the constants and parameters in ``nodes``, which
     are parts of a parsed query or of a plan. ``values`` are the parameters by name."""
-    found = (_value_of(node, values) for node in nodes_of(nodes))
-    items = (item for each in found for item in (each if isinstance(each, list) else [each]))
-    matches = (_ZONED.fullmatch(item) for item in items if isinstance(item, str))
+    matches = map(_ZONED.fullmatch, _strings(nodes_of(nodes), values))
     return [zoned.string for zoned in matches if zoned and not _UTC.fullmatch(zoned[1])]
 
 
 def ambiguous_zone(tree: object, values: Mapping[str, object]) -> str | None:
     """The first of AMBIGUOUS_ZONES that a parsed query or a plan uses as a time zone: in a text
-    that it casts to TIMESTAMPTZ, or after AT TIME ZONE. ``values`` are the parameters by name."""
-    times = map(_ZONED.fullmatch, zoned_texts(cast_to_zoned(tree), values))
-    calls = (node for node in nodes_of(tree) if node.get("function_name") == "timezone")
-    # The zone is the first of two arguments, which DuckDB 2 keeps in another field.
-    named = [(call.get("children") or call.get("arguments", []))[:-1] for call in calls]
-    arguments = (_value_of(node, values) for node in nodes_of(named))
-    zones = (str(each).upper() for each in (*(time[1] for time in times if time), *arguments))
-    return next((zone for zone in zones if zone in AMBIGUOUS_ZONES), None)
+    that it casts to TIMESTAMPTZ or parses with %Z, after AT TIME ZONE, or as a function's zone.
+    ``values`` are the parameters by name."""
+    texts: list[str] = []
+    for node in nodes_of(tree):
+        function = str(node.get("function_name")).lower()
+        if node.get("type") == "OPERATOR_CAST" and _type(node) in _ZONED_TYPES:
+            texts += _strings(_parts(node), values)
+        elif function in ("strptime", "try_strptime"):
+            given = _strings(_parts(node), values)
+            texts += given if any("%Z" in each for each in given) else ()
+        elif function in _ZONE_ARGUMENT:
+            texts += _strings(nodes_of(_zone_argument(node, _ZONE_ARGUMENT[function])), values)
+    return next((found[1].upper() for found in map(_AMBIGUOUS.search, texts) if found), None)
+
+
+def _zone_argument(call: dict[str, Any], position: int) -> list[dict[str, Any]]:
+    """The zone among the arguments of ``call``, if any. ``timezone(time)`` has none."""
+    arguments = call.get("arguments", [])
+    named = [each for each in arguments if each.get("name", "").lower() == "timezone"]
+    return named or (arguments[position : position + 1] if len(arguments) > 1 else [])
+
+
+def _parts(node: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """The constants and parameters that the operands of ``node`` consist of. Those in a subquery or
+    a condition are left out, because they need not become part of the time."""
+    pending = [node]
+    while pending:
+        parent = pending.pop()
+        # In a plan, the field has the types of the arguments instead.
+        arguments = (it["expression"] for it in parent.get("arguments", ()) if "expression" in it)
+        for each in (*_operands(parent), *arguments):
+            if _is_value(each):
+                yield each
+            elif each["type"] == "OPERATOR_CAST" or _is_joining(each):
+                pending.append(each)
+
+
+def _is_joining(node: dict[str, Any]) -> bool:
+    names = (node.get("function_name"), node.get("name"), *node.get("qname", {}).get("path", ()))
+    return any(str(name).lower() in _JOINING for name in names)
+
+
+def _strings(nodes: Iterable[dict[str, Any]], values: Mapping[str, object]) -> list[str]:
+    """The texts of those ``nodes`` that are constants or parameters, also in a list."""
+    found = (_value_of(node, values) for node in nodes)
+    items = (item for each in found for item in (each if isinstance(each, list) else [each]))
+    return [item for item in items if isinstance(item, str)]
 
 
 def cast_to_timestamp(tree: object) -> list[dict[str, Any]]:
@@ -59,7 +102,7 @@ def cast_to_timestamp(tree: object) -> list[dict[str, Any]]:
 def cast_to_zoned(tree: object) -> list[dict[str, Any]]:
     """The constants and parameters that a parsed query casts directly to TIMESTAMPTZ."""
     casts = (node for node in nodes_of(tree) if node.get("type") == "OPERATOR_CAST")
-    zoned = (cast for cast in casts if _type(cast) in ("TIMESTAMPTZ", "TIMESTAMP WITH TIME ZONE"))
+    zoned = (cast for cast in casts if _type(cast) in _ZONED_TYPES)
     return [each for cast in zoned for each in _operands(cast) if _is_value(each)]
 
 

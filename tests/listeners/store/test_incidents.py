@@ -326,11 +326,41 @@ def test_no_name_within_a_macro_hides_the_callers(hourly, name):
         "SELECT slot_at(TIMESTAMPTZ '2027-01-03 14:03:00 CST')",
         "SELECT time AT TIME ZONE 'UTC' AT TIME ZONE 'cst' FROM commits",
         "SELECT slot FROM commits WHERE time AT TIME ZONE 'UTC' < '2027-01-03 14:03:00 CST'",
+        "SELECT TIMESTAMPTZ_NS '2027-01-03 14:03:00 CST'",
+        "SELECT ['2027-01-03 14:03:00 CST']::TIMESTAMPTZ[]",
+        "SELECT (time || ' CST')::TIMESTAMPTZ FROM commits",
+        "SELECT strptime('2027-01-03 14:03 CST', '%Y-%m-%d %H:%M %Z')",
+        "SELECT TRY_STRPTIME('cst 2027', ['%Y', '%Z %Y'])",
+        "SELECT '2027CST'.strptime('%Y%Z')",
+        "SELECT make_timestamptz(2027, 1, 3, 14, 3, 0, 'CST')",
+        "SELECT make_timestamptz(2027, 1, 3, 14, 3, 0, timezone := 'CST')",
+        "SELECT time_bucket(INTERVAL 1 DAY, now(), 'CST')",
     ],
 )
 def test_an_ambiguous_abbreviation_is_rejected_wherever_it_is_a_zone(hourly, sql):
     assert "CST is ambiguous" in refusal(hourly, sql)
     assert run(hourly, "SELECT count(*) FROM config WHERE value = 'CST'").rows == ((0,),)
+
+
+@pytest.mark.parametrize(
+    "time",
+    [
+        "strptime('2027 CST', '%Y CST')",
+        "strptime('2027 America/Chicago', '%Y %Z')",
+        "strptime((SELECT '2027 UTC' WHERE 'art' <> 'b'), '%Y %Z')",
+        "make_timestamptz(2027, 1, 3, 14, 3, 0, 'CST6CDT')",
+        "TIMESTAMPTZ_NS '2027-01-03 14:03:00 CET'",
+        "time_bucket(INTERVAL 1 DAY, now(), 'Europe/Bucharest')",
+        "timezone((SELECT now() WHERE 'art' <> 'b'))",
+    ],
+)
+def test_a_time_without_an_ambiguous_zone_is_accepted(hourly, time):
+    assert run(hourly, f"SELECT {time} IS NULL").rows == ((False,),)
+
+
+def test_an_ambiguous_abbreviation_is_rejected_in_a_parameter(hourly):
+    with pytest.raises(SqlInvalidError, match="CST is ambiguous"):
+        run(hourly, "SELECT strptime(?, ?)", params=["2027 CST", "%Y %Z"])
 
 
 def test_the_time_that_is_converted_may_mention_an_abbreviation(hourly):
