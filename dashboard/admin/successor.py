@@ -51,7 +51,7 @@ from trex_paxos.dashboard.admin.cluster_init import check_settings, file_of, wri
 from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
 from trex_paxos.runtime.credentials import date, etcd_hosts
 from trex_paxos.runtime.files import read_regular
-from trex_paxos.runtime.paths import exists, is_dir, is_file
+from trex_paxos.runtime.paths import exists, is_dir, is_file, matching
 from trex_paxos.voters.config import LIFE_FILE, voter_paths
 from trex_paxos.voters.recovery.restore import machine_name, read_life
 from trex_paxos.voters.server.replica import Replica
@@ -123,7 +123,7 @@ def read_old(place: Path) -> OldCluster:
     lists = [folder, *(voter_paths(config, each, base).directory for each in config.voter_ids)]
     path = folder
     try:
-        for path in (folder / ISSUED_FOLDER).glob("*.pem"):
+        for path in matching(folder / ISSUED_FOLDER, "*.pem"):
             data = read_regular(path)[0]
             holder = holder_of(data, config.cluster_id_bytes)
             # Certificates have times in whole seconds, and a script may issue several per second.

@@ -19,6 +19,7 @@ from trex_paxos.core.credentials import FOLDER
 from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER
 from trex_paxos.dashboard.local import LOGS_FOLDER, TERMINATE_S
 from trex_paxos.runtime.durable import move_whole
+from trex_paxos.runtime.paths import matching
 
 CLUSTER_FILE: Final = "cluster.toml"
 DRAFT_FILE: Final = ".trex-dev-starting.toml"
@@ -121,7 +122,7 @@ def _prepare(folder: Path) -> None:
     # The cluster never worked, so there is no data to lose.
     if DRAFT_FILE in names and CLUSTER_FILE not in names:
         own = (AUTHORITY_FOLDER, FOLDER, LOGS_FOLDER, LISTENER)
-        for path in (*(folder / name for name in own), *folder.glob("voter-[1-7]")):
+        for path in (*(folder / name for name in own), *matching(folder, "voter-[1-7]")):
             shutil.rmtree(path, ignore_errors=True)
     elif names:
         raise ConfigError(

@@ -23,7 +23,7 @@ from typing import Final
 
 from trex_paxos.runtime.durable import move_whole
 from trex_paxos.runtime.logs import log_event
-from trex_paxos.runtime.paths import exists
+from trex_paxos.runtime.paths import exists, matching
 
 OLD_SUFFIX: Final = ".old"
 """Added to the name of another cluster's store. From the second such store on, a number follows."""
@@ -44,7 +44,10 @@ class OptionalStore:
     def find_old(self, path: Path) -> None:
         """Update :attr:`old` for the store at ``path``."""
         first = path.name + OLD_SUFFIX
-        self.old = [*path.parent.glob(first), *sorted(path.parent.glob(f"{first}-*[0-9]"))]
+        self.old = [
+            *matching(path.parent, first),
+            *sorted(matching(path.parent, f"{first}-*[0-9]")),
+        ]
 
     def set_aside(self, path: Path) -> None:
         """Rename the closed store at ``path``, with its write-ahead log and its side files."""

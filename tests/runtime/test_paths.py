@@ -28,6 +28,14 @@ def test_each_kind_of_file_is_recognized(tmp_path, name, answers):
     assert [question(tmp_path / name) for question in QUESTIONS] == answers
 
 
+@pytest.mark.parametrize("matching", [paths.matching, on_server.matching])
+def test_an_error_is_not_taken_for_an_empty_directory(tmp_path, matching):
+    (tmp_path / "loop").symlink_to("loop")
+    assert matching(tmp_path / "missing", "*") == []
+    with pytest.raises(OSError, match=os.strerror(errno.ELOOP)):
+        matching(tmp_path / "loop", "*")
+
+
 @pytest.mark.parametrize("question", QUESTIONS)
 @pytest.mark.parametrize("number", [errno.EIO, errno.EACCES])
 def test_an_error_is_not_taken_for_a_missing_file(tmp_path, monkeypatch, question, number):

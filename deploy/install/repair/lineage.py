@@ -7,7 +7,7 @@ from typing import Final
 
 from repair import files
 from repair.on_server.host import cluster_id_in
-from repair.on_server.paths import exists
+from repair.on_server.paths import exists, matching
 
 _PREDECESSORS: Final = "predecessors"
 """A file in the cluster's directory with one id per line, newest first. ``trex-recover`` has the
@@ -18,7 +18,7 @@ confirmed: Final[set[str]] = set()
 
 
 def _set_aside() -> list[Path]:
-    return sorted(files.HOME.glob("old-*-cluster*"), reverse=True)
+    return matching(files.HOME, "old-*-cluster*")[::-1]
 
 
 def predecessors() -> list[str]:

@@ -13,6 +13,7 @@ from repair.console import RepairError, refuse_unless_confirmed, say
 from repair.machines import Delivery
 from repair.on_server import delivery
 from repair.on_server.host import cluster_id_in
+from repair.on_server.paths import matching
 
 
 class _File(NamedTuple):
@@ -27,7 +28,7 @@ def keys_of(name: str) -> list[delivery.Keys]:
     if (keys := delivery.describe_keys(files.CREDENTIALS / name)) is None:
         return []
     issued = []
-    for path in sorted(files.CLUSTER.glob("authority/issued/*.pem")) if keys["signing"] else ():
+    for path in matching(files.CLUSTER / "authority/issued", "*.pem") if keys["signing"] else ():
         with suppress(ValueError):
             if (found := delivery.describe_certificate(path)).get("holder") == keys["holder"]:
                 issued.append(found["certificate"])

@@ -30,6 +30,7 @@ from typing import Any, Final, TypeAlias
 
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.durable import link_whole, write_whole
+from trex_paxos.runtime.paths import matching
 from trex_paxos.version import VERSION
 
 SOCKET: Final = "agent.sock"
@@ -131,7 +132,7 @@ def relist(folder: Path, name: str | None) -> None:
     """Remove the marker of the member ``name``, or with None all markers."""
     _marker_path(folder, name).unlink(missing_ok=True)
     if name is None:
-        for each in folder.glob(f"{MARKER}.*"):
+        for each in matching(folder, f"{MARKER}.*"):
             each.unlink(missing_ok=True)
 
 

@@ -14,6 +14,7 @@ from typing import Final
 
 from trex_paxos.agent.settings import Settings
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.paths import matching
 
 VARIABLE: Final = "TREX_PROXY_AGENT"
 """No flag: a reload may start an older version with the same command line."""
@@ -36,7 +37,7 @@ def check_limits(settings: Settings, path: Path) -> None:
             )
     templates = [each.template for each in settings.files.values()]
     # The folder also holds the scripts of `check` and `then`.
-    for each in (path, *sorted(path.glob("[!.]*")), *templates):
+    for each in (path, *sorted(matching(path, "[!.]*")), *templates):
         with suppress(OSError):  # a missing template stops only its own file
             _check_writers(each)
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from repair.on_server.host import ETC, StepError, sync
+from repair.on_server.paths import matching
 
 Keys = dict[str, Any]
 """A description of one credentials directory, with digests in place of the secrets:
@@ -79,7 +80,7 @@ def _why_outdated(sent: Keys, held: Keys) -> str:
 
 def check_keys(keys: list[Keys]) -> None:
     """Fail if this server has newer or different keys of the same cluster than ``keys``."""
-    for directory in sorted(ETC.glob("credentials/*")):
+    for directory in matching(ETC / "credentials", "*"):
         held = describe_keys(directory)
         for sent in keys:
             if held and held["cluster"] == sent["cluster"] and (why := _why_outdated(sent, held)):

@@ -10,7 +10,7 @@ from pathlib import Path
 from subprocess import DEVNULL
 from typing import Final
 
-from repair.on_server.paths import exists
+from repair.on_server.paths import exists, matching
 
 ETC: Final = Path("/etc/trex")
 DATA: Final = Path("/var/lib/trex")
@@ -50,7 +50,8 @@ def sync(*paths: Path) -> None:
 
 def enabled(*prefixes: str) -> list[str]:
     """The enabled units whose names start with one of ``prefixes``."""
-    names = {link.name for link in UNITS.glob("*.wants/trex-*")}
+    targets = matching(UNITS, "*.wants")
+    names = {link.name for each in targets for link in matching(each, "trex-*")}
     return sorted(name for name in names if name.startswith(prefixes))
 
 
@@ -66,6 +67,6 @@ def cluster_id_in(directory: Path) -> str:
 
 def owner() -> dict[str, object]:
     """The cluster that this server belongs to, as ``ssh.Owner`` describes it."""
-    names = sorted(path.name for path in ETC.glob("credentials/*"))
+    names = [path.name for path in matching(ETC / "credentials", "*")]
     applications = [each for each in names if each != "listener" and not VOTER_NAME.fullmatch(each)]
     return {"id": cluster_id_in(ETC), "units": enabled("trex-"), "applications": applications}
