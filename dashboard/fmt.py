@@ -6,6 +6,7 @@ import base64
 import json
 import re
 import time
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
@@ -97,6 +98,18 @@ def visible(text: str) -> str:
 def one_line(text: str) -> str:
     """Escape the control characters in ``text``, line breaks too."""
     return visible(text).replace("\n", "\\n")
+
+
+def delimited(text: str) -> str:
+    """A key, name or value, in quotes if it begins or ends with a space, which nobody would see."""
+    return f'"{text}"' if text.startswith(" ") or text.endswith(" ") else text
+
+
+def pairs(values: Mapping[str, object], separator: str = " ") -> str:
+    """Names with their values: "zone=a rack=7"."""
+    return separator.join(
+        f"{delimited(str(name))}={delimited(str(value))}" for name, value in values.items()
+    )
 
 
 def written_by(writer: str | None, caller: str | None) -> str:

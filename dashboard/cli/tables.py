@@ -18,7 +18,7 @@ from contextlib import suppress
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from trex_paxos.dashboard.fmt import json_line, one_line, visible
+from trex_paxos.dashboard.fmt import delimited, json_line, one_line, pairs, visible
 
 if TYPE_CHECKING:
     from rich.console import Console, RenderableType
@@ -150,15 +150,15 @@ def _cell(value: object) -> str:
         case None:
             return "-"
         case Mapping():
-            return " ".join(f"{key}={inner}" for key, inner in value.items()) or "-"
+            return pairs(value) or "-"
         case list() | tuple():
-            return ", ".join(str(inner) for inner in value) or "-"
+            return ", ".join(delimited(str(inner)) for inner in value) or "-"
         case bool():
             return "yes" if value else "no"
         case bytes():
             return value.hex()
         case _:
-            return str(value)
+            return delimited(str(value))
 
 
 def _heading(column: str, *, verbatim: bool = False) -> str:

@@ -202,7 +202,7 @@ def explain_slot(view: View, slot: int) -> str:
         )
     seen = next((each for each in view.slots if each.slot == slot), None)
     if seen is not None:
-        about = f" of `{as_markdown(seen.key)}`" if seen.key else ""
+        about = f" of `{as_markdown(fmt.delimited(seen.key))}`" if seen.key else ""
         lines.append(
             f"The slot holds **{as_markdown(seen.kind)}**{about}, {fmt.size(seen.size_bytes)}, "
             f"first proposed under ballot {seen.ballot} by voter {seen.ballot.voter}."

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 from rich.cells import chop_cells
 
-from trex_paxos.dashboard.fmt import one_line, visible
+from trex_paxos.dashboard.fmt import delimited, one_line, visible
 
 SHOWN_MAX: Final = 65_536
 """Only this many characters of a text value, or bytes of a binary value, are shown."""
@@ -34,7 +34,7 @@ def value_lines(value: str | bytes, width: int) -> ValueLines:
     indented = _indented(value)
     if indented is not None:
         return ValueLines("JSON, indented", folded(indented, width))
-    return ValueLines("text", folded(value[:SHOWN_MAX], width))
+    return ValueLines("text", folded(delimited(value)[:SHOWN_MAX], width))
 
 
 def folded(text: str, width: int) -> tuple[str, ...]:
@@ -55,7 +55,7 @@ def folded(text: str, width: int) -> tuple[str, ...]:
 
 def key_lines(key: str, width: int, lines_max: int) -> tuple[str, ...]:
     """``key`` in at most ``lines_max`` lines. The beginning of a longer key is left out."""
-    lines = folded(one_line(key), width - 1)
+    lines = folded(one_line(delimited(key)), width - 1)
     if len(lines) <= lines_max:
         return lines
     return ("…" + lines[-lines_max], *lines[len(lines) - lines_max + 1 :])

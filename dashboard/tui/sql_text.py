@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from trex_paxos.dashboard.fmt import visible
+from trex_paxos.dashboard.fmt import delimited, visible
 from trex_paxos.runtime.durable import write_whole
 
 HISTORY_MAX: Final = 500
@@ -263,7 +263,7 @@ def whole(value: object, sql_type: str = "") -> tuple[str, int]:
 
 def one_line(value: object, sql_type: str = "") -> str:
     """The text of a cell: like :func:`whole`, but on one line and cut to LINE_CHARS_MAX."""
-    text = _text(value, sql_type)
+    text = delimited(_text(value, sql_type))
     if len(text) > LINE_CHARS_MAX:
         text = text[:LINE_CHARS_MAX] + "…"
     return text if text.isprintable() else visible(text).replace("\n", "\\n")

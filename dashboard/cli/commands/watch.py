@@ -223,16 +223,17 @@ def _change_json(slot: int, change: Change, writer: str | None, caller: str | No
 
 
 def _change_words(slot: int, change: Change, writer: str | None, caller: str | None) -> str:
-    from trex_paxos.dashboard.fmt import one_line, written_by
+    from trex_paxos.dashboard.fmt import delimited, one_line, written_by
 
     rows = f"{_row(change.old)} -> {_row(change.new)}"
-    return one_line(f"{slot} {change.kind} {change.key}: {rows}{written_by(writer, caller)}")
+    key = delimited(change.key)
+    return one_line(f"{slot} {change.kind} {key}: {rows}{written_by(writer, caller)}")
 
 
 def _row(row: object) -> str:
     from trex_paxos.core.metadata.commands import BytesEntry, Claim, ConfigEntry, Lease, Member
     from trex_paxos.core.metadata.nodes.status import status_of
-    from trex_paxos.dashboard.fmt import not_text
+    from trex_paxos.dashboard.fmt import not_text, pairs
 
     match row:
         case BytesEntry(raw=raw):
@@ -241,8 +242,7 @@ def _row(row: object) -> str:
             return repr(value)
         case Member():
             parts = [status_of(row) if row.node else row.state, f"weight {row.weight}"]
-            parts += [f"{key}={value}" for key, value in row.attributes.items()]
-            return " ".join(parts)
+            return " ".join([*parts, pairs(row.attributes)] if row.attributes else parts)
         case Lease(ttl_ms=ttl_ms):
             return f"{ttl_ms} ms"
         case Claim():

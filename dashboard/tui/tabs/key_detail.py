@@ -16,10 +16,11 @@ from textual.worker import Worker
 from trex_paxos.core.access.patterns import SPIFFE
 from trex_paxos.core.metadata.commands import BytesEntry, text_bytes
 from trex_paxos.core.metadata.state import EMPTY
-from trex_paxos.dashboard.fmt import count, moment, one_line, size, written_by
+from trex_paxos.dashboard.fmt import count, delimited, moment, one_line, size, written_by
 from trex_paxos.dashboard.tui.feed import last_state
 from trex_paxos.dashboard.tui.key_history import (
     FAILURES,
+    PREVIEW_CHARS,
     VERSIONS_MAX,
     KeyPast,
     KeyVersion,
@@ -283,7 +284,10 @@ class KeyDetail(Vertical):
             when = moment(version.time_ms)
             if abs(self._now_ms - version.time_ms) >= TODAY_MS:
                 when = strftime("%Y-%m-%d", localtime(version.time_ms / 1000))
-        what: Cell = ("(not text)", "dim") if version.preview is None else (version.preview, "")
+        what: Cell = ("(not text)", "dim")
+        if (preview := version.preview) is not None:
+            is_cut = len(preview) == PREVIEW_CHARS  # its last space may not be the value's end
+            what = (delimited(preview.rstrip(" ") if is_cut else preview), "")
         if self._past is not None and not self._past.previews:
             what = ("(select to see)", "dim")
         if version.op == "delete":

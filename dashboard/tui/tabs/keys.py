@@ -14,7 +14,16 @@ from textual.widgets import Input
 
 from trex_paxos.core.metadata.commands import KEY_BYTES_MAX, BytesEntry, prefix_end
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
-from trex_paxos.dashboard.fmt import age, as_markdown, count, not_text, one_line, plural, size
+from trex_paxos.dashboard.fmt import (
+    age,
+    as_markdown,
+    count,
+    delimited,
+    not_text,
+    one_line,
+    plural,
+    size,
+)
 from trex_paxos.dashboard.tui.feed import Feed, last_state
 from trex_paxos.dashboard.tui.key_history import PREVIEW_CHARS
 from trex_paxos.dashboard.tui.key_tree import KeySearch, KeyTree, TreeRow
@@ -255,16 +264,16 @@ all keys at a past slot, use the slider of the SQL tab.
         if row.is_prefix:
             sign = "-" if self._keys.is_open(row) else "+"
             return (
-                (f"{indent}{sign} {row.name}", "strong"),
+                (f"{indent}{sign} {delimited(row.name)}", "strong"),
                 (count(self._keys.count(row)), ""),
                 ("", ""),
             )
-        name, style = (row.name, "") if row.name else ("(this prefix)", "dim")
+        name, style = (delimited(row.name), "") if row.name else ("(this prefix)", "dim")
         entry = self._state.config.get(row.path)
         if entry is None:
             return (f"{indent}✗ {name}", "warn"), ("", ""), ("deleted", "warn")
         value = not_text(entry.raw) if isinstance(entry, BytesEntry) else entry.value
-        return (f"{indent}  {name}", style), ("", ""), (value[:PREVIEW_CHARS], "")
+        return (f"{indent}  {name}", style), ("", ""), (delimited(value)[:PREVIEW_CHARS], "")
 
     @on(RowTable.Moved)
     def _moved(self) -> None:
@@ -290,9 +299,9 @@ all keys at a past slot, use the slider of the SQL tab.
         if subject.kind == "prefix":
             keys = state.keys.count(name, prefix_end(name), len(state.keys))
             return (
-                f"# prefix {as_markdown(name)}\n\nIt is the beginning of {plural(keys, 'key')}. A "
-                "prefix is not stored: it is shown as long as such a key exists. `trex config "
-                "list PREFIX` prints them, and `trex watch` follows them."
+                f"# prefix {as_markdown(delimited(name))}\n\nIt is the beginning of "
+                f"{plural(keys, 'key')}. A prefix is not stored: it is shown as long as such a key "
+                "exists. `trex config list PREFIX` prints them, and `trex watch` follows them."
             )
         return _explained(state, name) if subject.kind == "key" else None
 
@@ -331,7 +340,7 @@ all keys at a past slot, use the slider of the SQL tab.
 
 
 def _explained(state: MetadataState, key: str) -> str:
-    title, entry = f"# key {as_markdown(key)}", state.config.get(key)
+    title, entry = f"# key {as_markdown(delimited(key))}", state.config.get(key)
     if entry is None:
         return f"{title}\n\nIt has been deleted. Its history shows its earlier values."
     life = "It has no lease, so it stays until it is deleted."

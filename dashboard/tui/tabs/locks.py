@@ -8,7 +8,7 @@ from textual.app import ComposeResult
 
 from trex_paxos.core.metadata.claims import NO_CLAIMS, Claims
 from trex_paxos.core.metadata.commands import Claim
-from trex_paxos.dashboard.fmt import as_markdown, count, plural
+from trex_paxos.dashboard.fmt import as_markdown, count, delimited, plural
 from trex_paxos.dashboard.tui.feed import Feed, last_state
 from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.widgets.columns import Column
@@ -81,7 +81,7 @@ To take a lock from its holder: `trex lease revoke LEASE`.
         state = ("● holds", "ok") if turn == 0 else (f"◌ waits #{turn}", "note")
         since = claim.token or claim.id
         texts = (claim.kind, claim.name, claim.value, str(claim.lease), count(since))
-        return (state, *[(text, "") for text in texts])
+        return (state, *[(delimited(text), "") for text in texts])
 
     def subject(self) -> Subject | None:
         """The claim (a held or waiting request for a lock or an election) under the cursor."""
@@ -115,12 +115,12 @@ def _turns(claims: Claims) -> dict[int, int]:
 
 
 def _explained(claim: Claim) -> str:
-    what = f"{claim.kind} {as_markdown(claim.name)}"
+    what = f"{claim.kind} {as_markdown(delimited(claim.name))}"
     if claim.token:
         state = f"holds it since slot {count(claim.token)}. That is its fencing token"
     else:
         state = "waits for its turn"
-    value = f"It tells others: {as_markdown(claim.value)}\n\n" if claim.value else ""
+    value = f"It tells others: {as_markdown(delimited(claim.value))}\n\n" if claim.value else ""
     return (
         f"# {what}\n\nThe client that asked in slot {count(claim.id)} {state}.\n\n{value}It is on "
         f"lease {claim.lease}. If the client dies, the lease expires, and the next client in line "

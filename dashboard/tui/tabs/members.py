@@ -24,7 +24,7 @@ from trex_paxos.core.metadata.nodes.transitions import has_nodes
 from trex_paxos.core.metadata.rings import members_of, ring_name_of
 from trex_paxos.core.metadata.rings.ring import member_tokens
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
-from trex_paxos.dashboard.fmt import as_markdown, count, moment, one_line, plural
+from trex_paxos.dashboard.fmt import as_markdown, count, delimited, moment, one_line, pairs, plural
 from trex_paxos.dashboard.health.evidence.evidence import holding_lease
 from trex_paxos.dashboard.tui.feed import Feed, last_state
 from trex_paxos.dashboard.tui.placement import (
@@ -479,14 +479,14 @@ adds up to the replication factor. For nodes it is called **stores**.
         return (
             self._picture.mark(name),
             *status,
-            (name, ""),
-            (member.zone or "-", ""),
+            (delimited(name), ""),
+            (delimited(member.zone or "-"), ""),
             (share(held.owned), ""),
             (count(held.ranges), ""),
             (share(held.held), ""),
             (str(member.weight), ""),
             (str(member.lease or holding_lease(member) or "-"), ""),
-            (member.address or "-", ""),
+            (delimited(member.address or "-"), ""),
             (count(member.joined_slot), ""),
         )
 
@@ -625,7 +625,7 @@ adds up to the replication factor. For nodes it is called **stores**.
         if since_ms := member.node.since_ms if member.node else condition_of(member).since_ms:
             status += f" since {moment(since_ms)}"
         room = width - len(f"─  {status}  ─ ─")  # the edge needs some
-        return f"{short_name(line_of(member.id), room)}  {status}"
+        return f"{short_name(line_of(delimited(member.id)), room)}  {status}"
 
     def _member_lines(self, member: Member, width: int) -> list[Line]:
         placement, condition = self._placement, condition_of(member)
@@ -656,10 +656,10 @@ adds up to the replication factor. For nodes it is called **stores**.
         holds = "Has copies of" if member.node else "Co-owns"
         values = {
             "Address": member.address or "none",
-            "Zone": member.zone or "none",
+            "Zone": delimited(member.zone or "none"),
             "Owns": f"{share(held.owned)} in {plural(held.ranges, 'range')}" if held.owned else "",
             holds: share(held.held) if held.held else "nothing",
-            "Attributes": ", ".join(f"{name}={value}" for name, value in attributes.items()),
+            "Attributes": pairs(attributes, ", "),
             "Tokens": f"{count(tokens)} {'from its id' if member.tokens is None else 'given'}",
             "Weight": str(member.weight),
             "Lease": "its process is gone" if is_gone else str(lease or "none"),

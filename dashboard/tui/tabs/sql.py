@@ -19,7 +19,6 @@ from textual import on
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
 from textual.containers import Vertical
-from textual.screen import ModalScreen
 from textual.timer import Timer
 from textual.widgets import Label, OptionList, Static
 from textual.widgets.option_list import Option
@@ -37,6 +36,7 @@ from trex_paxos.dashboard.tui.sql_text import (
     whole,
 )
 from trex_paxos.dashboard.tui.state.view import View
+from trex_paxos.dashboard.tui.widgets.dialog import Dialog
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, cut, width_of, wrap
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
 from trex_paxos.dashboard.tui.widgets.panel import Panel
@@ -195,7 +195,7 @@ def advice_on(error: Exception) -> str:
 # --- ready-made questions -----------------------------------------------------------------------
 
 
-class Questions(ModalScreen[Question | None]):
+class Questions(Dialog[Question | None]):
     """The dialog for choosing a ready-made query."""
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("escape,f2,q", "dismiss", "Close")]

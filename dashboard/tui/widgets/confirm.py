@@ -12,12 +12,12 @@ from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
 from textual.containers import Horizontal, Vertical
 from textual.message import Message
-from textual.screen import ModalScreen
 from textual.widgets import Button, Label
 
 from trex_paxos.dashboard.health.evidence.heard import VoterView, is_missing
 from trex_paxos.dashboard.tui.actions import Action, HandOverAction, TakeSnapshot
 from trex_paxos.dashboard.tui.state.view import View
+from trex_paxos.dashboard.tui.widgets.dialog import Dialog
 from trex_paxos.dashboard.tui.widgets.header import whole_age
 from trex_paxos.dashboard.tui.widgets.lines import Lines
 
@@ -79,7 +79,7 @@ class Options(Lines, can_focus=True):
         self._draw()
 
 
-class Choice(ModalScreen[Action | None]):
+class Choice(Dialog[Action | None]):
     """A dialog that lets the operator confirm one of ``offers``, or cancel."""
 
     BINDINGS: ClassVar[list[BindingType]] = [

@@ -11,7 +11,6 @@ from typing import ClassVar, Final
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
 from textual.containers import Vertical, VerticalScroll
-from textual.screen import ModalScreen
 from textual.widgets import Input, Label, Markdown
 
 from trex_paxos.dashboard.fmt import visible
@@ -20,6 +19,7 @@ from trex_paxos.dashboard.tui import explanations
 from trex_paxos.dashboard.tui.state import judgement
 from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.time_of_day import explain_time, time_of_day
+from trex_paxos.dashboard.tui.widgets.dialog import Dialog
 from trex_paxos.dashboard.tui.widgets.pane import Subject
 
 NEW_WORDS_S: Final = 1.0
@@ -79,7 +79,7 @@ def subject_of(words: str) -> Subject | None:
     return None
 
 
-class Words(ModalScreen[None]):
+class Words(Dialog[None]):
     """A dialog that shows Markdown. Esc closes the dialog, and the arrow keys scroll."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -105,7 +105,9 @@ class Words(ModalScreen[None]):
 
     def on_mount(self) -> None:
         """Start refreshing the text."""
-        self.set_interval(NEW_WORDS_S, self._renew)
+        # An interval would refresh in a task that closing the dialog cancels, and a cancellation
+        # within `Markdown.update` ends the application. A timer's callback runs as a message.
+        self.set_timer(NEW_WORDS_S, self._renew)
 
     async def _renew(self) -> None:
         text = self._make()
@@ -113,6 +115,7 @@ class Words(ModalScreen[None]):
             self._text = text
             for words in self.query(Markdown):
                 await words.update(text)
+        self.set_timer(NEW_WORDS_S, self._renew)
 
     def action_scroll(self, lines: int) -> None:
         """Scroll by ``lines``.
@@ -123,7 +126,7 @@ class Words(ModalScreen[None]):
             words.scroll_relative(y=lines, animate=False)
 
 
-class GoTo(ModalScreen[Subject | None]):
+class GoTo(Dialog[Subject | None]):
     """A dialog that asks for a time of day, a ballot, a slot or a voter."""
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("escape", "dismiss", "Cancel")]

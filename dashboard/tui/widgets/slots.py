@@ -10,7 +10,7 @@ from typing import ClassVar, Final
 from textual import events
 from textual.binding import Binding, BindingType
 
-from trex_paxos.dashboard.fmt import count, one_line, size
+from trex_paxos.dashboard.fmt import count, delimited, one_line, size
 from trex_paxos.dashboard.tui.state.view import SlotSeen, View
 from trex_paxos.dashboard.tui.widgets.header import whole_age
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Picture, width_of, wrap
@@ -96,7 +96,7 @@ def slot_words(view: View, slot: int) -> str:
     seen = _seen(view.slots, slot)
     if seen is None:
         return f"{name} is committed, but the dashboard has not seen its content"
-    key = one_line(seen.key)
+    key = one_line(delimited(seen.key))
     if seen.kind in OWN_KINDS:
         return f"{name} {OWN_KINDS[seen.kind].format(key=key)}"
     target = f" for {key}" if key else ""

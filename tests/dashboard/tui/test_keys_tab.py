@@ -84,6 +84,13 @@ def right(stage):
     return " ".join(" ".join(each.crop(start).text for each in strips).split())
 
 
+async def test_a_space_at_either_end_is_shown_in_quotes():
+    async with tab(holding({"host": "a", "host ": " b"})) as (stage, pilot, sees):
+        assert left(stage) == ["▸ host", '"host "']
+        await pilot.press("down")
+        await sees('"host " Written in slot 2', '▸" b"')
+
+
 async def test_prefixes_open_and_close_and_the_cursor_outlasts_changes():
     state = holding({"a": "1", "a/": "2", "a//b": "3", "a/c": "4", "z/1": "5"})
     async with tab(state) as (stage, pilot, sees):
