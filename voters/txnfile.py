@@ -32,7 +32,7 @@ from trex_paxos.core.metadata.commands import (
     text_or_bytes,
 )
 from trex_paxos.core.metadata.nodes.status import status_of
-from trex_paxos.runtime.files import check_depth, check_toml
+from trex_paxos.runtime.files import check_depth, check_toml, parser_error
 from trex_paxos.voters import do, when
 
 TOML_PARTS_MAX: Final = 100_000
@@ -159,7 +159,8 @@ def read_txn(text: str, what: str = "FILE") -> TxnFile:
     except FileError:
         raise
     except (ValueError, RecursionError) as error:
-        raise FileError(f"{what} is not valid {'JSON' if is_json else 'TOML'}: {error}") from error
+        why = parser_error(error, text)
+        raise FileError(f"{what} is not valid {'JSON' if is_json else 'TOML'}: {why}") from error
     parts = _converted(found, _RawTransaction, "")
     if parts == _RawTransaction():
         raise FileError(f"{what} contains no comparisons or operations")

@@ -529,8 +529,8 @@ def given_text(what: str, text: str | None) -> str | None:
 def given_value(what: str, text: str | None, file: Path | None = None) -> str | bytes | None:
     """The value of the argument named ``what``: ``text``, or standard input if ``text`` is ``-``,
     or the content of ``--file``. Content that is not UTF-8 is returned as bytes. Nothing is
-    stripped. None if neither is given. Exits if both are given, or if the input is too large or
-    cannot be read.
+    stripped. None if neither is given. Exits if both are given, or if the input is too large,
+    is an empty pipe or cannot be read.
     """
     from trex_paxos.core.metadata.commands import text_or_bytes
     from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
@@ -550,8 +550,10 @@ def given_value(what: str, text: str | None, file: Path | None = None) -> str | 
                 f"{input_name(file)} is too large: a value has at most {COMMAND_BYTES_MAX} bytes. "
                 "Split it, or store the file's path instead",
             )
-        code = USAGE if error.errno == errno.EBADF else REFUSED
-        end(code, f"{input_name(file)} cannot be read: {error.strerror or error}")
+        why = f"{input_name(file)} cannot be read: {error.strerror or error}"
+        if error.errno == errno.ENODATA and what == "VALUE":
+            why += ". Nothing was changed. To store such a value, pass it as an argument, as in ''"
+        end(USAGE if error.errno in (errno.EBADF, errno.ENODATA) else REFUSED, why)
 
 
 def show(rows: Rows, as_json: bool, empty: str = "nothing there") -> None:

@@ -23,7 +23,7 @@ from trex_paxos.dashboard.cli.common import (
 )
 from trex_paxos.dashboard.keyfiles import bulk
 from trex_paxos.dashboard.keyfiles.bulk import Edit
-from trex_paxos.dashboard.keyfiles.formats import FileFaultError, listed
+from trex_paxos.dashboard.keyfiles.formats import FileFaultError, listed, quoted
 from trex_paxos.voters.client import Client, NoQuorum, OutcomeUnknown, TrexError, Unavailable
 
 DIFFERENT: Final = 1
@@ -66,7 +66,7 @@ def carry_out(
         unseen: OutputError | None = None
         if not call.as_json:
             try:
-                _print_difference(planned)
+                _print_difference(planned, values=dry_run or sys.stdout.isatty())
             except OutputError as error:  # the keys are still written
                 unseen = error
         try:
@@ -133,7 +133,7 @@ def preview_removal(call: Call, key: str) -> None:
             with reader_may_leave():
                 call.show([bulk.row(edit, {}) for edit in planned])
         else:
-            _print_difference(planned)
+            _print_difference(planned, values=True)
         if planned:
             raise typer.Exit(DIFFERENT)
         say(f"There is no key {key!r}")
@@ -155,12 +155,13 @@ def _end_stopped(error: bulk.StoppedError, so_far: str) -> NoReturn:
     end(code, f"{error}. At least {so_far}. {COMPLETES}")
 
 
-def _print_difference(planned: tuple[Edit, ...]) -> None:
+def _print_difference(planned: tuple[Edit, ...], *, values: bool) -> None:
+    """Without ``values``, print only the keys, because a log must not receive secrets."""
     colours = {"-": "red", "+": "green", "@": "cyan"}
     plain = not sys.stdout.isatty() or "NO_COLOR" in os.environ
     with reader_may_leave():
         for edit in planned:
-            for line in bulk.diff_lines(edit):
+            for line in bulk.diff_lines(edit) if values else [f"{edit.kind} {quoted(edit.key)}"]:
                 colour = None if plain else colours.get(line[0])
                 print(typer.style(line, fg=colour) if colour else line)
 

@@ -14,7 +14,10 @@ import msgspec
 from trex_paxos.core.metadata.commands import BYTES_PREFIX, text_or_bytes
 from trex_paxos.dashboard.keyfiles.bulk import skipped_note
 from trex_paxos.dashboard.keyfiles.formats import FileFaultError, Values, listed, unique
-from trex_paxos.runtime.files import TOO_DEEP
+from trex_paxos.runtime.files import TOO_DEEP, parser_error
+
+_LOCK_FLAGS: Final = (0x2DDCCBC058A50C18, 0xE0F69A2BAA414DE0)
+"""The flags with which Consul's client marks the keys of a lock and of a semaphore."""
 
 
 class Exported(msgspec.Struct, frozen=True):
@@ -66,8 +69,9 @@ def read(text: str, format_: str, name: str) -> Exported:
     except RecursionError as error:
         raise FileFaultError(f"{name}: {TOO_DEEP}") from error
     except msgspec.DecodeError as error:
+        why = parser_error(error, text)
         raise FileFaultError(
-            f"{name} is not what `{command}` writes: {str(error)[:1].lower()}{str(error)[1:]}"
+            f"{name} is not what `{command}` writes: {why[:1].lower()}{why[1:]}"
         ) from error
     except FileFaultError as error:
         raise FileFaultError(f"{name}: {error}") from error
@@ -80,11 +84,14 @@ def _each_once(pairs: list[tuple[str, object]]) -> None:
 
 def _consul(text: str) -> Exported:
     pairs = msgspec.json.decode(text, type=tuple[_ConsulPair, ...])
+    locks = [pair.key for pair in pairs if pair.flags in _LOCK_FLAGS]
+    pairs = tuple(pair for pair in pairs if pair.flags not in _LOCK_FLAGS)
     flagged = [pair.key for pair in pairs if pair.flags]
     placed = [pair.key for pair in pairs if {pair.namespace, pair.partition} - {"", "default"}]
     return _exported(
         ((pair.key.encode(), pair.value) for pair in pairs),
-        _remark(flagged, "had flags in Consul, which are not kept")
+        _remark(locks, "belong to Consul's locks or semaphores, and are skipped", len(locks))
+        + _remark(flagged, "had flags in Consul, which are not kept")
         + _remark(placed, "had a namespace or partition in Consul, which is not kept"),
     )
 
@@ -122,8 +129,8 @@ def _exported(pairs: Iterable[tuple[bytes, bytes]], remarks: tuple[str, ...]) ->
     return Exported(unique(good), tuple(unnamed), remarks, unique(by_hex))
 
 
-def _remark(keys: list[str], what: str) -> tuple[str, ...]:
-    return (f"These keys {what}: {listed(keys)}",) if keys else ()
+def _remark(keys: list[str], what: str, keys_max: int = 5) -> tuple[str, ...]:
+    return (f"These keys {what}: {listed(keys, keys_max)}",) if keys else ()
 
 
 _READERS: Final[Mapping[str, tuple[str, Callable[[str], Exported]]]] = {

@@ -71,7 +71,8 @@ def env(text: str) -> Iterator[tuple[str, str]]:
 
 def properties(text: str) -> Iterator[tuple[str, str]]:
     """The keys and values of a ``.properties`` file, as ``java.util.Properties`` reads them. Raises
-    :class:`FileFaultError` for a section heading or an invalid escape."""
+    :class:`FileFaultError` for a section heading, an invalid escape, or a key that begins or ends
+    with white space that is not escaped."""
     lines = enumerate(text.split("\n"), 1)
     for number, first in lines:
         parts = [first.lstrip(_BLANKS)]
@@ -86,6 +87,11 @@ def properties(text: str) -> Iterator[tuple[str, str]]:
             parts.append(next(lines, (0, ""))[1].lstrip(_BLANKS))
         found = _PROPERTY.fullmatch("".join(parts))
         assert found is not None, "the pattern matches any line"
+        if re.search(r"\A\s|\s\Z", re.sub(r"\\.", "x", found[1])):  # such as a no-break space
+            raise FileFaultError(
+                f"line {number}: the key {found[1]!r} begins or ends with white space. Use "
+                "ordinary spaces around it, or put a backslash before that character"
+            )
         yield _unescaped(found[1], number), _unescaped(found[2], number)
 
 

@@ -27,6 +27,7 @@ from trex_paxos.runtime.files import (
     check_depth,
     check_toml,
     input_name,
+    parser_error,
     read_file,
     syntax_of,
     text_of,
@@ -116,7 +117,7 @@ def read(
     except RecursionError as error:
         raise FileFaultError(f"{name}: {TOO_DEEP}") from error
     except ValueError as error:  # includes the parsers' errors
-        raise FileFaultError(f"{name}: {error}") from error
+        raise FileFaultError(f"{name}: {parser_error(error, text)}") from error
     if empty:
         remark(
             f"{name}: these tables are empty, so no key is stored for them: {listed(empty)}. To "
@@ -248,7 +249,8 @@ def _surely_toml(text: str) -> Table:
         table = _toml(text)
     except ValueError as error:
         raise FileFaultError(
-            f"the file name does not indicate a format, and it is not TOML: {error}. {_ASK_FORMAT}"
+            "the file name does not indicate a format, and it is not TOML: "
+            f"{parser_error(error, text)}. {_ASK_FORMAT}"
         ) from error
     try:
         lines = dict(env_properties.env(text))
@@ -308,11 +310,11 @@ _READERS: Final[Mapping[str, Callable[[str], list[object]]]] = {
 
 def written(values: Mapping[str, str | bytes], format_: str) -> Iterator[str]:
     """The text of a file, in pieces, from which :func:`read` returns ``values``."""
-    if format_ == "toml":
+    if not values:  # a reader would take an empty pipe for a failed export
+        yield "# no keys\n" if format_ == "toml" else "{}\n"
+    elif format_ == "toml":
         for key, value in values.items():
             yield f"{toml_entry(key, value)}\n"
-    elif not values:
-        yield "{}\n"
     elif format_ == "yaml":
         for key, value in values.items():
             yield f"{_yaml_entry(key, value)}\n"

@@ -11,9 +11,10 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 import yaml
+from yaml.reader import ReaderError
 
 from trex_paxos.dashboard.keyfiles.values import EXPANDED_CHARS_MAX, Bare, FileFaultError, Table
-from trex_paxos.runtime.files import DEPTH_MAX, TOO_DEEP
+from trex_paxos.runtime.files import DEPTH_MAX, TOO_DEEP, at_line
 
 NODE_CHARS: Final = 64
 """The characters that each value counts toward the limit on expanding aliases, on top of the length
@@ -33,6 +34,11 @@ class _Open:
     parts: list[Any] = field(default_factory=list)
     size: int = NODE_CHARS
 
+    @property
+    def expects_name(self) -> bool:
+        """True if the next part is the name of an entry in a table."""
+        return self.is_table and len(self.parts) % 2 == 0
+
 
 def documents(text: str) -> list[object]:
     """The documents in ``text``; an empty document is None. Raises :class:`FileFaultError` for YAML
@@ -50,10 +56,12 @@ def documents(text: str) -> list[object]:
         raise FileFaultError(f"line {event.start_mark.line + 1}: {error}") from error
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
-        where = f"line {mark.line + 1}: " if mark else ""
-        raise FileFaultError(f"{where}{error.problem or error.context}") from error
-    except yaml.YAMLError as error:
-        raise FileFaultError(" ".join(str(error).split())) from error
+        problem = str(error.problem or error.context)
+        raise FileFaultError(at_line(text, mark.line + 1, problem) if mark else problem) from error
+    except ReaderError as error:  # its position is in bytes or characters, depending on the loader
+        line = text.partition(chr(error.character))[0].count("\n") + 1
+        problem = f"unacceptable character #x{error.character:04x}: {error.reason}"
+        raise FileFaultError(at_line(text, line, problem)) from error
     return builder.open[0].parts
 
 
@@ -77,6 +85,8 @@ class _Builder:
                 whole = _table(ended.parts) if ended.is_table else ended.parts
                 self._add(whole, ended.size, ended.anchor)
             case yaml.ScalarEvent():
+                if self.open[-1].expects_name and not event.style:
+                    _check_unquoted_key(event.value)
                 is_plain = event.tag is None and not event.style
                 value = Bare(event.value) if is_plain or event.tag in _BARE_TAGS else event.value
                 self._add(value, NODE_CHARS + len(value), event.anchor)
@@ -91,7 +101,7 @@ class _Builder:
         if anchor is not None:
             self._anchors[anchor] = value, size
         into = self.open[-1]
-        is_name = into.is_table and len(into.parts) % 2 == 0
+        is_name = into.expects_name
         if is_name and not isinstance(value, str):
             raise FileFaultError("found a list or table where a key was expected")
         is_null = not is_name and isinstance(value, Bare) and value in _NOTHING
@@ -110,6 +120,15 @@ class _Builder:
                 f"its aliases expand to too much text. The limit is {EXPANDED_CHARS_MAX >> 20} MiB"
             )
         return self._anchors[anchor]
+
+
+def _check_unquoted_key(key: str) -> None:
+    """No-break spaces are text in YAML, so a line that is indented with them leaves its table."""
+    if key != key.strip():
+        raise FileFaultError(
+            f"the key {key!r} begins or ends with white space. Use ordinary spaces around it, or "
+            "put the key in quotes"
+        )
 
 
 def _table(parts: list[Any]) -> Table:

@@ -61,7 +61,7 @@ Force = Annotated[
     typer.Option(
         "--force",
         help="Also remove keys in which --prefix matches only part of a name, such as app-dev/a "
-        "for the prefix app.",
+        "for the prefix app. Allow `apply --prune` without --prefix.",
     ),
 ]
 
@@ -80,7 +80,8 @@ def config_put(
 ) -> None:
     """Write VALUE at KEY.
 
-    A value from standard input or a file may be a secret, so the output shows only its size.
+    A value from standard input or a file may be a secret, so the output shows only its size. A
+    pipe that is empty or has only a line break is rejected. To store an empty VALUE, pass ''.
 
     A VALUE that begins with a dash comes after `--`: trex config put KEY -- -5
     """
@@ -348,7 +349,8 @@ def config_apply(
         typer.Option(
             "--prune",
             envvar="TREX_CONFIG_APPLY_PRUNE",
-            help="Also remove the keys that are not in FILE. The ring's settings are kept.",
+            help="Also remove the keys that are not in FILE. Needs --prefix, or --force to prune "
+            "the whole cluster. The ring's settings are kept.",
         ),
     ] = False,
     prefix: Annotated[
@@ -383,6 +385,8 @@ def config_apply(
     ] = None,
 ) -> None:
     """Show how the keys and values in FILE differ from those in the cluster, then write them.
+
+    Values are shown only on a terminal, in a dry run or with --json.
 
     A table in FILE stands for the keys that begin with its name and a slash. Values are text:
     numbers, true and false are stored as written in FILE, and a list is stored as JSON.
@@ -419,6 +423,14 @@ def config_apply(
                 f"{name} contains no keys, so --prune would remove all the keys that it covers. "
                 "If you mean to do that, use `trex config delete --prefix PREFIX`"
             )
+        if prune and prefix is None and not force:
+            why = (
+                "--prune needs --prefix or --force, because it would remove every key in the "
+                f"cluster that is not in {name}, including those of other applications"
+            )
+            if not dry_run:
+                raise formats.FileFaultError(f"{why}. Nothing was changed")
+            say(f"Warning: without --dry-run, {why}")
 
         goes = (prefix or "") if prune else None
         carry_out(call, wanted, goes, dry_run=dry_run, force=force)
@@ -472,7 +484,8 @@ def config_import(
 
     With FILE, the command shows and writes the difference like `trex config apply`, and removes
     nothing. Keys and values that are not UTF-8 text are written too, unless --skip-binary leaves
-    them out. Keys that were on a lease in etcd are skipped, because they would never expire.
+    them out. Keys that were on a lease in etcd, and the keys of Consul's locks and semaphores, are
+    skipped, because they would never expire.
     """
     if from_etcd is None:
         if file is None or format_ is None:

@@ -45,7 +45,8 @@ def txn(
     from trex_paxos.voters.txnfile import TXN_FILE_BYTES_MAX, FileError, read_txn
 
     try:
-        asked = read_txn(read_text(file, TXN_FILE_BYTES_MAX)[1])
+        name, text = read_text(file, TXN_FILE_BYTES_MAX)
+        asked = read_txn(text, name)
     except (FileError, FileFaultError) as error:
         end(USAGE, f"{error}. Nothing was sent")
     held = False
@@ -97,13 +98,13 @@ def _rows(asked: TxnFile, done: TxnDone, *, as_json: bool) -> Iterator[dict[str,
 def _lines(page: ConfigPage | MemberPage) -> str:
     """A page of results as the text of one table cell, with a line for each row."""
     from trex_paxos.core.metadata.commands import ConfigPage
-    from trex_paxos.dashboard.fmt import entry_row
+    from trex_paxos.dashboard.fmt import entry_row, pairs
 
     if isinstance(page, ConfigPage):
         fields = [entry_row(entry, as_json=False) for entry in page.entries]
     else:
         fields = [_fields(member) for member in page.members]
-    return "\n".join(" ".join(f"{name}={value}" for name, value in each.items()) for each in fields)
+    return "\n".join(map(pairs, fields))
 
 
 def _fields(member: Member) -> dict[str, object]:

@@ -46,6 +46,10 @@ _STRINGS_AND_COMMENTS: Final = (
 """A pattern for the strings and comments of TOML, and so of JSON. The closing quotes are optional,
 so that nothing is scanned twice."""
 
+_LINE_OPENING: Final = r"""\W{0,40}(?:[\w./-]{1,60}["']?\s{0,9}(?::|=(?=[^=])))?"""
+"""A pattern for the indentation, punctuation and key with which a line begins. It stops before the
+value, which may be a secret."""
+
 _SYSTEM_FOLDER: Final = r"/|/(etc|home|mnt|opt|root|run|srv|tmp|usr|var)|/(usr|var)/(lib|local|log)"
 """A pattern for system folders. Advice never suggests giving one of these to a user."""
 
@@ -81,17 +85,37 @@ def output_name(path: Path) -> str:
 
 def read_file(path: Path, bytes_max: int, check: Callable[[bytes], object] | None = None) -> bytes:
     """The content of a file, a pipe or ``-``. ``check`` gets the first megabyte, and raises if the
-    rest is not worth reading. Raises ``OSError``, with EFBIG above ``bytes_max``."""
+    rest is not worth reading. Raises ``OSError``: EFBIG above ``bytes_max``, and ENODATA for a pipe
+    that is empty or has only a line break, as it does when the command that writes it fails."""
     whole = io.BytesIO()
     try:
         for piece in _pieces(path, bytes_max):
             if check is not None and not whole.tell():
                 check(piece)
             whole.write(piece)
-        return whole.getvalue()
+        data = whole.getvalue()
     except MemoryError:
         whole.close()
         raise OSError(errno.ENOBUFS, "it does not fit into memory") from None
+    if data in (b"", b"\n", b"\r\n") and _is_piped(path):
+        what = "contains only a line break" if data else "is empty"
+        raise OSError(errno.ENODATA, f"it {what}. Check the command that should write it")
+    return data
+
+
+def _is_piped(path: Path) -> bool:
+    """True for a pipe, and for any standard input but a regular file: cron and ``ssh -n`` pass
+    ``/dev/null``."""
+    if not _is_standard_input(path):
+        return stat.S_ISFIFO(path.stat().st_mode)
+    try:
+        return not stat.S_ISREG(os.fstat(sys.stdin.fileno()).st_mode)
+    except io.UnsupportedOperation:  # standard input may have no descriptor
+        return True
+
+
+def _is_standard_input(path: Path) -> bool:
+    return is_standard(path) or (is_stream(path) and _descriptor(path) == 0)
 
 
 def read_regular(path: Path) -> tuple[bytes, os.stat_result]:
@@ -150,7 +174,7 @@ def rereadable(path: Path) -> Iterator[Path]:
 
 
 def _pieces(path: Path, bytes_max: int) -> Iterator[bytes]:
-    standard = is_standard(path) or (is_stream(path) and _descriptor(path) == 0)
+    standard = _is_standard_input(path)
     with nullcontext(_standard_input()) if standard else path.open("rb") as file:
         if not standard and os.fstat(file.fileno()).st_size > bytes_max:
             raise _too_large(bytes_max)
@@ -189,6 +213,34 @@ def _too_large(bytes_max: int) -> OSError:
 def syntax_of(text: str) -> str:
     """TOML or JSON with the letter ``s`` in place of each string and comment."""
     return re.sub(_STRINGS_AND_COMMENTS, "s", text)
+
+
+def at_line(text: str, number: int, problem: str, column: int = 0) -> str:
+    """A parser's ``problem`` with the ``number`` and the beginning of its line in ``text``."""
+    line = "".join(text.split("\n", number)[number - 1 : number])
+    if not text.strip():
+        problem += ". The input is empty"
+    elif (opening := re.match(_LINE_OPENING, line)) and opening[0]:
+        problem += f". The line begins with {opening[0]!r}"
+    return f"line {number}{f', column {column}' if column else ''}: {problem}"
+
+
+def parser_error(error: Exception, text: str) -> str:
+    """The message of ``error``, with the line if ``json``, ``tomllib`` or ``msgspec`` has found a
+    syntax error in ``text``."""
+    import json
+    import tomllib
+
+    message = str(error)
+    if isinstance(error, json.JSONDecodeError | tomllib.TOMLDecodeError):
+        problem = re.sub(r"( starting)? at$", "", error.msg)
+        return at_line(text, error.lineno, problem, error.colno)
+    if found := re.search(r" \(byte (\d+)\)$", message):
+        before = text.encode()[: int(found[1])]
+        return at_line(text, before.count(b"\n") + 1, message[: found.start()])
+    if message == "Input data was truncated":
+        return at_line(text, text.rstrip().count("\n") + 1, message)
+    return message
 
 
 def check_depth(text: str) -> None:

@@ -94,7 +94,7 @@ def test_bytes_are_given_in_base64():
             "compare: it appears twice in the same object",
         ),
         ('{"then": /* none */ []}', "FILE is not valid JSON: "),
-        ('{"then": ["http://a#b",]}', "FILE is not valid JSON: JSON is malformed"),
+        ('{"then": ["http://a#b",]}', "FILE is not valid JSON: line 1: JSON is malformed"),
         ("# {\nthen =", "FILE is not valid TOML: "),
         pytest.param(
             "[a]\n" * 100_001, "FILE is not valid TOML: it has more than 100,000", id="tables"

@@ -105,8 +105,8 @@ def test_apply_shows_the_difference_and_writes_it(fake, file):
     tried = config("apply", path, "--dry-run")
     assert (tried.code, stored(fake)) == (1, {"same": "1", "other": "2", "old": "3"})
     ran = config("apply", path)
-    assert ran.code == 0 and ran.out == tried.out
-    assert ran.out.splitlines() == ['+"new/key" = "true"', '-"other" = "2"', '+"other" = "4"']
+    assert ran.code == 0 and ran.out == 'added "new/key"\nchanged "other"\n'
+    assert tried.out.splitlines() == ['+"new/key" = "true"', '-"other" = "2"', '+"other" = "4"']
     assert stored(fake) == {"same": "1", "other": "4", "old": "3", "new/key": "true"}
     assert config("apply", path, "--dry-run").code == 0
 
@@ -115,7 +115,7 @@ def test_the_difference_as_rows_names_the_slots(fake, file):
     put(fake, a="1", b="2")
     path = file('{"a": "x", "c": ""}', "keys")
     tried = json.loads(config("apply", path, "--prune", "--dry-run", "--json").out)
-    rows = config("apply", path, "--prune", "--json").rows
+    rows = config("apply", path, "--prune", "--force", "--json").rows
     assert [[*row.values()][:4] for row in rows] == [
         ["changed", "a", "1", "x"], ["added", "c", None, ""], ["removed", "b", "2", None],
     ]  # fmt: skip
@@ -135,10 +135,10 @@ def test_an_export_applied_changes_nothing(fake, format_):
     }
     put(fake, **values, **RING, **NOTES)
     exported = config("export", "--format", format_).bytes
-    ran = config("apply", "-", "--prune", "--format", format_, stdin=exported)
+    ran = config("apply", "-", "--prune", "--force", "--format", format_, stdin=exported)
     assert (ran.code, ran.out, ran.err) == (0, "", "Nothing differs\n")
     put(fake, **dict.fromkeys(values, "spoiled"), **{"ring/spread": "zone"}, more="1")
-    assert config("apply", "-", "--prune", "--format", format_, stdin=exported).code == 0
+    assert config("apply", "-", "--prune", "--force", "--format", format_, stdin=exported).code == 0
     assert stored(fake) == values | RING | NOTES
 
 
@@ -147,7 +147,9 @@ def test_bytes_survive_an_export(fake, latest, format_):
     values = {"a": RAW, "a/value": "x", "b": RAW * 9999, "c": "text"}
     put(fake, **values)
     exported = config("export", "--format", format_).bytes
-    apply = functools.partial(config, "apply", "-", "--prune", "--format", format_, stdin=exported)
+    apply = functools.partial(
+        config, "apply", "-", "--prune", "--force", "--format", format_, stdin=exported
+    )
     assert (apply().code, apply().out) == (0, "")
     put(fake, a=b"\xff", b="text", c=RAW, more=RAW)
     rows = json.loads(apply("--json", "--dry-run").out)
@@ -156,8 +158,8 @@ def test_bytes_survive_an_export(fake, latest, format_):
         ["changed", "c", None, "text", None, "iVBORwD/"],
         ["removed", "more", None, None, None, "iVBORwD/"],
     ]
-    ran = apply()
-    assert ran.code == 0 and max(map(len, ran.out.splitlines())) < 100
+    assert max(map(len, apply("--dry-run").out.splitlines())) < 100
+    assert apply().code == 0
     assert stored(fake) == values
 
 
@@ -193,7 +195,7 @@ def test_a_team_prunes_its_own_keys_only(fake, file):
 def test_what_no_cluster_would_take_is_refused_before_anything_is_written(fake, file, text, words):
     path = file(text)
     for flags, code in ((("--dry-run",), USAGE), ((), REFUSED)):
-        ran = config("apply", path, "--prune", *flags)
+        ran = config("apply", path, "--prune", "--force", *flags)
         assert ran.code == code and words in ran.err and ran.err.count("\n") == 1
     assert not fake.log
 
@@ -223,7 +225,9 @@ def test_one_transaction_writes_all_or_nothing(fake, file, portal, raised):
     passed, slots = portal.call(race, fake, {"b": "theirs", "c": "2"})
     assert (passed, slots.keys()) == (("b",), {"c"})
     assert stored(fake) == before
-    rows = config("apply", file("a = 2\nb = 2\nc = 2\nnew = 2"), "--prune", "--json").rows
+    rows = config(
+        "apply", file("a = 2\nb = 2\nc = 2\nnew = 2"), "--prune", "--force", "--json"
+    ).rows
     assert [row["key"] for row in rows] == ["a", "b", "new", "d"]
     assert len({row["slot"] for row in rows}) == 1
     assert stored(fake) == dict.fromkeys(("a", "b", "c", "new"), "2")

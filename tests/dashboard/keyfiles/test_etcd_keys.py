@@ -39,7 +39,7 @@ def test_an_export_restores_every_key(fake, monkeypatch, format_):
     assert len(before) == len(KEYS)
     text = config("export", "--format", format_).out
     run(fake, KvDelete(b"\0", b"\0"), KvPut(b"\xfe", b"changed"), KvPut(b"\xfd", b"added"))
-    ran = config("apply", "-", "--prune", "--format", format_, stdin=text.encode())
+    ran = config("apply", "-", "--prune", "--force", "--format", format_, stdin=text.encode())
     assert ran.code == 0 and stored(fake) == before, ran.err
 
 

@@ -114,7 +114,7 @@ def test_bytes_are_a_table_without_a_value_and_any_other_is_the_beginning_of_key
         ("json", '{"a": {"b": 1}, "a": {"c": 2}}', "'a' appears twice"),
         ("yaml", "a: 1\nb: 2\na: 3\n", "'a' appears twice"),
         ("toml", '"a/b" = 1\na.b = 2', "'a/b' appears twice"),
-        ("toml", "a = 1\na = 2\nb = 3", "(at line 2"),
+        ("toml", "a = 1\na = 2\nb = 3", "line 2, column 6"),
         ("yaml", "a:\nb: 1", "'a' has no value"),
         ("json", '{"a": null}', "'a' has no value"),
         ("json", '{"a": [{"b": 1, "b": 2}]}', "a name appears twice in a table of 'a'"),

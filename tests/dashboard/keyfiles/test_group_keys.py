@@ -33,7 +33,7 @@ def test_prune_leaves_a_group_whole(fake, file, prefix, kept):
     before = DEFINED | LIVE | {OWNERS + "b": "{}"}
     put(fake, **before, **USERS)
     wanted = {kept: before.get(kept, "1")}
-    narrowed = ("--prefix", prefix) if prefix else ()
+    narrowed = ("--prefix", prefix) if prefix else ("--force",)
     ran = config("apply", file(json.dumps(wanted), "k.json"), "--prune", *narrowed)
     assert ran.code == 0, ran.err
     others = {key: value for key, value in USERS.items() if not key.startswith(prefix)}
