@@ -122,7 +122,7 @@ def test_write_credentials_count_as_refused_only_once_that_is_known(cluster, tmp
     ).is_refused()
     assert not Ceiling(folder, cluster_id, limiting(cluster_id, COMPANY)).is_refused()
     for each in (folder, cluster[1], tmp_path / "none"):
-        assert not Ceiling(each, cluster_id, lambda: None).is_refused()
+        assert not Ceiling(each, cluster_id, lambda: None, is_required=False).is_refused()
 
 
 def test_a_root_that_limits_names_limits_reading_too(cluster, tmp_path):
@@ -133,16 +133,18 @@ def test_a_root_that_limits_names_limits_reading_too(cluster, tmp_path):
     assert Ceiling(folder, cluster[0], limiting(cluster[0], root))().readable == ("a/",)
 
 
-def test_damaged_write_credentials_lift_no_limit_and_missing_ones_set_none(cluster, tmp_path):
+def test_damaged_or_missing_write_credentials_lift_no_limit(cluster, tmp_path):
     folder, rules = machine(cluster, tmp_path / "machine"), limiting(cluster[0], COMPANY)
     running = Ceiling(folder, cluster[0], rules)
     (folder / "node.pem").write_text("damaged")
     assert running().readable == ("a/",)
     with pytest.raises(RefusedError, match="cannot be used"):
-        Ceiling(folder, cluster[0], rules)()
+        Ceiling(folder, cluster[0], rules, is_required=False)()
     (folder / "node.pem").unlink()
     assert running().readable == ("a/",)
-    assert Ceiling(folder, cluster[0], rules)() is None
+    assert Ceiling(folder, cluster[0], rules, is_required=False)() is None
+    with pytest.raises(RefusedError, match="is missing"):
+        Ceiling(folder, cluster[0], rules)()
 
 
 def test_nobody_reads_while_the_rule_of_the_write_credentials_is_unknown(cluster, tmp_path):

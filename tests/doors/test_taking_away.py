@@ -14,6 +14,7 @@ from tests.doors.sites import HOST, open_site
 from tests.etcd.processes import SOON_S, client, cluster, event, ports, start  # noqa: F401
 from tests.outside import authority
 from tests.waiting import until
+from trex_paxos.core.access import Grant
 from trex_paxos.core.access.outside import SHUT_OUT_PREFIX
 
 NO_AUTHORITY = x509.UnrecognizedExtension(x509.BasicConstraints.oid, b"\x30\x03\x01\x01\x00")
@@ -132,3 +133,57 @@ def test_ports_whose_write_credentials_get_no_rights_are_not_ready_and_say_why(
         until(lambda: health.get("/readyz").is_success)
         shut_out()
         until(blamed)
+
+
+class TwoPorts:
+    """A real listener with an etcd port, and an HTTP port that needs a token."""
+
+    TOKEN = "0123456789abcdef"
+
+    def __init__(self, cluster, ports, *options):  # noqa: F811
+        token = cluster.directory / "token"
+        token.touch(0o600)
+        token.write_text(self.TOKEN)
+        self._ports = ports
+        etcd = f"--etcd={HOST}:{ports[0]}", "--etcd-insecure"
+        listener = start(
+            cluster, *etcd, f"--http={HOST}:{ports[1]}", f"--http-token={token}", *options
+        )
+        for name in ("listener.etcd.ready", "listener.http.ready"):
+            event(listener, name)
+
+    def reads(self, key):
+        """The statuses of a read at each port. Over HTTP, a key that is not set gets 404."""
+        with client(self._ports[0]) as etcd, client(self._ports[1]) as http:
+            body = {"key": base64.b64encode(key.encode()).decode(), "serializable": True}
+            bearer = {"authorization": f"Bearer {self.TOKEN}"}
+            return [
+                etcd.post("/v3/kv/range", json=body).status_code,
+                http.get(f"/v1/config/{key}?read=stale", headers=bearer).status_code,
+            ]
+
+    def readiness(self, port=1):
+        with client(self._ports[port]) as web:
+            return web.get("/readyz")
+
+
+@pytest.mark.e2e
+@pytest.mark.parametrize("option", ["--http-write", "--write-credentials"])
+def test_ports_that_start_without_their_write_certificate_wait_for_it(cluster, ports, option):  # noqa: F811
+    cluster.start_voters()
+    folder = cluster.credentials("etcd")
+    folder.mkdir(0o700)
+    two = TwoPorts(cluster, ports, option, *[folder] * (option == "--write-credentials"))
+    until(lambda: "credentials are missing" in two.readiness().text, 20)
+    assert two.reads("secret") == [503, 503]
+    assert [two.readiness(port).status_code for port in (0, 1)] == [503, 503]
+    cluster.authority.issue(Grant("etcd", "writer", ("app/",), ("app/",)), folder)
+    until(lambda: two.readiness().is_success and two.reads("app/key") == [200, 404], 20)
+    assert two.reads("secret") == [403, 403]
+
+
+@pytest.mark.e2e
+def test_ports_that_only_read_need_no_write_certificate(cluster, ports):  # noqa: F811
+    cluster.start_voters()
+    two = TwoPorts(cluster, ports)
+    until(lambda: two.readiness().is_success and two.reads("secret") == [200, 404], 20)

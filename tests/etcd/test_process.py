@@ -50,7 +50,7 @@ def test_it_follows_its_credentials_is_restarted_and_has_metrics(cluster, ports)
         def shown(path, words):
             return until(lambda: words in health.get(path).text)
 
-        assert "only read" in event(listener, "etcd.credentials.missing")["why"]
+        assert "cannot write" in event(listener, "etcd.credentials.missing")["why"]
         native.put("colour", "red")
         read = until(lambda: web.post("/v3/kv/range", json={"key": "Y29sb3Vy"}).json().get("kvs"))
         assert read[0]["value"] == "cmVk"

@@ -27,7 +27,7 @@ def test_it_uses_new_credentials_and_knows_its_keys_after_a_crash(cluster):
     options = (f"--http=unix:{path}", f"--etcd-credentials={folder}")
     listener = start(cluster, *options, TREX_LISTENER_HTTP_WRITE="1")
     pid = event(listener, "listener.http.ready")["pid"]
-    assert "only read" in event(listener, "http.write.credentials.missing")["why"]
+    assert "cannot write" in event(listener, "http.write.credentials.missing")["why"]
 
     def grant():
         transport = httpx.HTTPTransport(uds=str(path))

@@ -200,8 +200,8 @@ ETCD_TROUBLES: Final[dict[int, tuple[str, str]]] = {
     ),
     EtcdState.BAD_CREDENTIALS: (
         (
-            "cannot write, because its credentials are expired, revoked or damaged, or match no "
-            "trust rule"
+            "cannot write, because its credentials are missing, expired, revoked or damaged, or "
+            "match no trust rule"
         ),
         (
             "Issue them again with `trex cert issue`, and copy them to its machine. If they come "

@@ -173,7 +173,9 @@ async def serve(
         keyspace = endpoint.keyspace
         keyspace.reader = reader
         rules = replica_of(listener).access.outside_rules
-        ceiling = Ceiling(setup.writer, cluster.cluster_id_bytes, rules)
+        ceiling = Ceiling(
+            setup.writer, cluster.cluster_id_bytes, rules, is_required=setup.needs_writer
+        )
         keyspace.ceiling = ceiling.grant  # without a look at the file for each call
         tasks.start_soon(_keep_limit, keyspace, ceiling, over)
         also_try(reader, lambda: replica_of(listener).seats)

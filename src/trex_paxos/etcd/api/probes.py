@@ -89,6 +89,10 @@ class _Probes:
         voters."""
         if not self._knows_users():
             return "its file of users cannot be used"
+        try:
+            self._keyspace.readable(None)
+        except RpcError:  # its text may quote trust rules, which not everybody may see
+            return "it cannot determine what its write credentials may read"
         look = self._looks.get(needs_leader)
         if look is None or look.done():
             look = self._background.start(self._look(needs_leader=needs_leader))

@@ -73,10 +73,16 @@ def foreigner_of(certificate: bytes, authority: bytes, cluster_id: bytes) -> For
 
 class Ceiling:
     """The rights of the listener's write credentials in ``folder``. ``rules`` returns the rules
-    that give rights to a certificate of another authority."""
+    that give rights to a certificate of another authority. If ``is_required``, a missing
+    certificate counts as a corrupt one. Otherwise a port that starts without it has no limit."""
 
     def __init__(
-        self, folder: Path, cluster_id: bytes, rules: Callable[[], OutsideRules | None]
+        self,
+        folder: Path,
+        cluster_id: bytes,
+        rules: Callable[[], OutsideRules | None],
+        *,
+        is_required: bool = True,
     ) -> None:
         self._folder = folder
         self._cluster_id = cluster_id
@@ -87,7 +93,8 @@ class Ceiling:
         """The newest certificates that could be read in the folder."""
         self._sources: tuple[object, ...] = ()
         self._grant: Grant | None = None
-        self._began_without = not os.path.lexists(folder / own_files(folder).certificate)
+        file = folder / own_files(folder).certificate
+        self._began_without = not (is_required or os.path.lexists(file))
         self._chain, self._stamp = self._read()
 
     def __call__(self) -> Grant | None:
@@ -111,8 +118,9 @@ class Ceiling:
         return self._chain, self._stamp
 
     def grant(self) -> Grant | None:
-        """The rights; None if the port has had no write credentials since its start. Raises
-        ``RefusedError`` if they are not known: else the end of a right would lift a limit."""
+        """The rights; None if the port needs no write credentials, and has had none since its
+        start. Raises ``RefusedError`` if the rights are not known: else the end of a right would
+        lift a limit."""
         if not self._chain and self._began_without:
             return None
         if (sources := (self._chain, self._rules())) != self._sources:
@@ -129,8 +137,8 @@ class Ceiling:
         return self._grant
 
     def is_refused(self) -> bool:
-        """True if the credentials are damaged, fit no rule, or are shut out. The voters then refuse
-        the port's writes, which would otherwise look like a fault of the network."""
+        """True if the credentials are required but missing, are damaged, fit no rule, or are shut
+        out. The port's writes then fail, which would otherwise look like a fault of the network."""
         try:
             grant = self()
         except RefusedError as refusal:
@@ -142,7 +150,7 @@ class Ceiling:
 
     def _grant_by(self, rules: OutsideRules | None) -> Grant:
         if not self._chain:
-            raise ConfigError("their certificate cannot be used")
+            raise ConfigError("their certificate is missing or cannot be used")
         if outside_certificate(self._chain[0]).claims_role:
             return holder_of(self._chain[0], self._cluster_id).grant
         if rules is None:
