@@ -465,7 +465,7 @@ class Authority:
             self._write_revoked(serials, dict.fromkeys(serials, 0) | self.revoked_until())
 
     def _needed(self, serials: frozenset[str], revoked_s: int) -> dict[str, int]:
-        copies = (self.folder / ISSUED_FOLDER).glob("*.pem")
+        copies = matching(self.folder / ISSUED_FOLDER, "*.pem")
         known = _holders((path for path in copies if path.stem in serials), self._cluster_id)
         return {each.serial: needed_until_s(each.not_after_s, revoked_s) for _, each in known}
 

@@ -284,6 +284,15 @@ def test_commands_at_the_same_time_lose_nothing_in_the_authority(tmp_path):
     Credentials(tmp_path / "credentials" / "shared", config.cluster_id_bytes)  # its key fits
 
 
+def test_copies_that_cannot_be_listed_do_not_count_as_missing(tmp_path):
+    init_cluster(tmp_path, 1, [], None, "new")
+    opened, issued = authority_of(tmp_path), tmp_path / "authority" / "issued"
+    issued.rename(tmp_path / "away")
+    issued.symlink_to(issued)  # unlike a lack of permission, this also stops root
+    with pytest.raises(OSError, match="symbolic links"):
+        opened.save_revoked(frozenset({"ab"}))
+
+
 def test_a_command_waits_for_its_turn_but_not_for_ever(tmp_path, monkeypatch):
     init_cluster(tmp_path, 1, [], None, "new")
     monkeypatch.setattr(authority, "LOCK_WAIT_S", 0.05)
