@@ -1,4 +1,5 @@
-"""Decides what a writer with ``--prefix`` may read: for a certificate, a trust rule or a user."""
+"""Checks the prefixes of a certificate, a trust rule or a user, and decides what a writer with
+``--prefix`` may read."""
 
 from __future__ import annotations
 
@@ -22,6 +23,30 @@ ReadAll = Annotated[
         "--read-all", help="Allow reading all keys, so that --prefix limits only writing."
     ),
 ]
+OpenPrefixes = Annotated[
+    bool,
+    typer.Option(
+        "--force",
+        help="Accept a prefix that ends in a letter or digit for a new NAME. The prefix app also "
+        "covers app-dev/.",
+    ),
+]
+
+
+def check_prefixes(
+    asked: Rights, find_previous: Callable[[], Rights | None], *, force: bool
+) -> None:
+    """Exit if a new name would get a prefix such as ``app``, which also covers ``app-dev/``.
+    ``find_previous`` is as for :func:`read_limit`."""
+    for option, prefixes in (("--prefix", asked.prefixes), ("--read-prefix", asked.read_prefixes)):
+        for prefix in prefixes:
+            if prefix[-1:].isalnum() and not force and find_previous() is None:
+                end(
+                    USAGE,
+                    f"{option} {prefix!r} also covers names such as {prefix + '-dev/'!r}, so "
+                    f"nothing was changed. Pass {option} {prefix + '/'!r}, or add --force if you "
+                    "mean every name that begins like this, for example to grant a single lock",
+                )
 
 
 def read_limit(

@@ -68,11 +68,15 @@ def port(cluster, ports, monkeypatch):  # noqa: F811
 
 
 @pytest.mark.e2e
-def test_a_rule_limits_its_holders_until_it_is_removed(port):
+def test_a_rule_limits_its_holders_until_its_mark_is_deleted(port):
     trust = ("cert", "trust", "fleet", "--ca", port.ca, *WEB)
     assert port.trex(*trust).code == 0
     until(lambda: port.writes_of_a7() == [200, 403])
-    until(lambda: port.trex(*trust) and "'one'" in port.trex(*trust[:3], "--remove").err)
+    removed = port.trex(*trust[:3], "--remove")
+    assert removed.code == 0 and "Warning" not in removed.err
+    until(lambda: port.writes_of_a7() == [403, 403], 20)
+    delete = (*trust[:3], "--remove", "--force")
+    until(lambda: port.trex(*trust) and "'one'" in port.trex(*delete).err)
     until(lambda: port.writes_of_a7() == [200, 200])
 
 

@@ -13,7 +13,7 @@ import typer
 from trex_paxos.dashboard.cli.commands.revoke import cert_revoke
 from trex_paxos.dashboard.cli.commands.trust import cert_rules, cert_shut_out, cert_trust
 from trex_paxos.dashboard.cli.common import USAGE, Call, end, on_cluster, say
-from trex_paxos.dashboard.cli.read_limit import ReadAll, read_limit
+from trex_paxos.dashboard.cli.read_limit import OpenPrefixes, ReadAll, check_prefixes, read_limit
 
 if TYPE_CHECKING:
     from trex_paxos.core.access import Holder
@@ -78,6 +78,7 @@ def cert_issue(
         ),
     ] = None,
     read_all: ReadAll = False,
+    force: OpenPrefixes = False,
     follow: Annotated[
         bool,
         typer.Option(
@@ -165,6 +166,7 @@ def cert_issue(
     folder = out or base / FOLDER / name
     asked = Grant(name, known, tuple(prefix or ()), tuple(read_prefix or ()), follow)
     authority = read_authority(base, cluster)
+    check_prefixes(asked, lambda: authority.last_grant(name, folder), force=force)
     reads = read_limit(asked, lambda: authority.last_grant(name, folder), read_all=read_all)
     grant = replace(asked, read_prefixes=reads)
     voters = authority.keys.public

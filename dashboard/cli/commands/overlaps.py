@@ -1,4 +1,4 @@
-"""Lets ``trex cert trust --remove`` warn about listeners that may still admit the rule's holders.
+"""Lets ``trex cert trust --remove --force`` warn about listeners that may admit a rule's holders.
 
 If a listener runs with ``--client-ca`` and without ``--users``, every client that ``--client-ca``
 admits, and that no trust rule limits, gets all the permissions of the listener's write credentials.
@@ -13,7 +13,7 @@ from trex_paxos.voters.driver.driver import Driver
 
 
 async def warnings_after_removal(driver: Driver) -> list[str]:
-    """The warning about listeners that may still admit the holders of a removed rule."""
+    """The warning about listeners that may still admit the holders of a deleted rule."""
     words = (
         "has --client-ca without --users. If that file covers the certificates that the rule "
         "accepted, they have all the permissions of the listener's write credentials without the "

@@ -20,7 +20,7 @@ from trex_paxos.dashboard.cli.common import (
     say,
     show,
 )
-from trex_paxos.dashboard.cli.read_limit import ReadAll, read_limit
+from trex_paxos.dashboard.cli.read_limit import OpenPrefixes, ReadAll, check_prefixes, read_limit
 from trex_paxos.dashboard.cli.user_file import edited_users, say_who_is_locked, stored_password
 
 if TYPE_CHECKING:
@@ -75,6 +75,7 @@ def user_add(
         ),
     ] = None,
     read_all: ReadAll = False,
+    force: OpenPrefixes = False,
     password_stdin: Annotated[
         bool, typer.Option("--password-stdin", help="Read a new password from standard input.")
     ] = False,
@@ -121,6 +122,7 @@ def user_add(
     with edited_users(file) as users:
         before = users.get(name)
         if wanted:
+            check_prefixes(wanted, lambda: before, force=force)
             reads = read_limit(wanted, lambda: before, read_all=read_all)
             wanted = replace(wanted, read_prefixes=reads)
         if (user := wanted or before) is None:

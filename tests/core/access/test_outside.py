@@ -19,6 +19,7 @@ from trex_paxos.core.access.outside import (
     OutsideRules,
     Rule,
     RuleKeys,
+    mark_of,
     outside_name,
     parse_rule,
     rule_keys_in,
@@ -289,3 +290,18 @@ def test_advice_for_too_few_rights_names_the_rule():
     assert why_unreadable(reader, "the key 'b'").endswith(f"not the key 'b'. {FROM_RULE}")
     assert denied(reader, Submit(1, Kind.COMMAND, 1, 1, 1, b"")).endswith(FROM_RULE)
     assert denied(reader, HandOverRequest(1, 0)).endswith("from the cluster's own CA")
+
+
+def test_a_mark_admits_nobody_and_overrules_no_rule():
+    made, mark = COMPANY.issue(WEB_1), mark_of(FLEET)
+    rules = rules_of(fleet=mark)
+    assert (list(rules.removed), rules.rules, rules.authorities) == (["fleet"], {}, frozenset())
+    assert "has been removed" in holder(made, fleet=mark).refusal
+    assert "has been removed" not in holder(OTHER.issue(WEB_1), fleet=mark).refusal
+    assert holder(made, fleet=mark, later=FLEET).grant.rule == "later"
+
+
+def test_a_mark_that_an_older_command_confirms_gives_no_rights():
+    confirmed = json.loads(rule_text(mark_of(FLEET))) | {"cluster": CLUSTER.hex()}
+    grant = holder(COMPANY.issue(WEB_1), fleet=parse_rule(json.dumps(confirmed))).grant
+    assert (grant.role, grant.readable, grant.has_stream) == ("reader", ("trex/removed/",), False)

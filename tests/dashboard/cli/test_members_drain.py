@@ -162,7 +162,7 @@ def test_a_drain_that_comes_in_between_counts(client, monkeypatch, others, code)
 
 
 def test_credentials_for_one_member_still_drain_it(trex_cluster, client, waits):
-    rights = ("--role=writer", "--prefix=web/1", "--read-prefix=web/1")
+    rights = ("--role=writer", "--prefix=web/1", "--read-prefix=web/1", "--force")
     assert Ran("cert", "issue", "one", *rights).code == 0
     own = f"--credentials={trex_cluster.credentials('one')}"
     assert (drain("web/1", own, CAREFUL).code, drained(client)) == (1, [])

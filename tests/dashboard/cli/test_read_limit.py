@@ -72,3 +72,30 @@ def test_the_voters_refuse_a_list_outside_the_prefix(trex_cluster):
     for words in ("config list secret/", "config export --prefix secret/", "locks secret/"):
         ran = Ran(*words.split(), *own)
         assert (ran.code, ran.out) == (1, "") and "may only read" in ran.err
+
+
+@pytest.mark.usefixtures("trex_cluster")
+@pytest.mark.parametrize("kind", ["certificate", "user", "rule"])
+def test_a_new_name_needs_force_for_a_prefix_without_a_separator(kind, tmp_path):
+    ca = str(Issued("company").write(tmp_path / "company.pem"))
+    command = {
+        "certificate": ("cert", "issue"),
+        "user": ("user", "add", "--users", str(tmp_path / "users.json")),
+        "rule": ("cert", "trust", "--ca", ca, "--match", "a", "--deadline", str(SOON_S)),
+    }[kind]
+
+    def grant(name, options):
+        return Ran(*command, name, *WRITER, *options.split())
+
+    for options in (
+        "--prefix app",
+        "--prefix a/ --prefix app --read-all",
+        "--prefix a/ --read-prefix app",
+        "--prefix app --follow",
+    ):
+        refused = grant("app", options)
+        assert refused.code == 2 and "'app/'" in refused.err and "--force" in refused.err, options
+    assert grant("app", "--prefix web/1").code == 2
+    assert grant("app", "--prefix app --force").code == 0
+    assert grant("app", "--prefix app").code == 0, "the name is no longer new"
+    assert grant("other", "--prefix app- --prefix app. --read-prefix app:").code == 0

@@ -132,6 +132,7 @@ agent reload --run-dir X.run
 agent status --run-dir X.run
 cert issue X --role reader
 cert issue w --role writer --prefix X
+cert issue w --role writer --prefix X --force
 cert show
 cert renew X
 cert revoke X
@@ -145,8 +146,9 @@ cert rules
 cert trust X --remove
 cert shut-out X --undo
 call X X
-user add X --users X.users --role writer --prefix X
+user add X --users X.users --role writer --prefix X --force
 user add u --users X.users --role writer --prefix X
+user add u --users X.users --role writer --prefix X --force
 user list --users X.users
 user remove X --users X.users
 keys show

@@ -55,6 +55,10 @@ HOLDERS_KEPT: Final = 4096
 """Number of certificates that are kept in parsed form."""
 PRIVATE_DOMAINS: Final = (".internal", ".local", ".localhost", ".home.arpa", ".svc")
 """Endings of names that no site on the internet can have."""
+_CHAIN_INCOMPLETE: Final = (
+    "a trust rule matches your name, but this port cannot tell whether the rule applies to your "
+    "CA. An admin must add every CA of your chain, including the root, to the --client-ca file"
+)
 _holder_of: Final = lru_cache(HOLDERS_KEPT)(holder_of)
 
 
@@ -280,7 +284,8 @@ class Guard:
     def _by_rule(self, session: ssl.SSLObject) -> Grant | None:
         """The rights that a rule gives to the caller. None for a certificate of the cluster, and
         for one of ``--client-ca`` if no rule matches it, or if ``--users`` sets its rights.
-        Raises :class:`RefusedError` if no rule admits the caller, or its name is shut out."""
+        Raises :class:`RefusedError` if no rule admits the caller, if its name is shut out, or if
+        the port cannot tell whether a rule limits the caller."""
         if self.ruled is None:
             return None
         rules = self.ruled.rules()
@@ -290,6 +295,9 @@ class Guard:
             if self.authorities is None:
                 raise RefusedError(403, "forbidden", str(error)) from error
             _check_unreadable(session, rules)  # --client-ca needs less of a certificate
+            if self.users is None and self.ruled.has_rule_for_name(session):
+                why = f"a trust rule matches your name, but {error}. Connect with a new certificate"
+                raise RefusedError(403, "forbidden", why, {"connection": "close"}) from error
             return None
         if certificate is None:
             return None
@@ -297,7 +305,11 @@ class Guard:
             raise RefusedError(403, "forbidden", why, {"connection": "close"})
         if self.authorities is not None and self.authorities.until_s(session):
             certificate = with_issuers(certificate, self.authorities.trusted())
-            if self.users is not None or not self.ruled.has_rule_for(certificate):
+            if self.users is not None:
+                return None
+            if not self.ruled.has_rule_for(certificate):
+                if self.ruled.may_have_rule_for(certificate):
+                    raise RefusedError(403, "forbidden", _CHAIN_INCOMPLETE, {"connection": "close"})
                 return None
         elif self.authorities and not vouched_until_s(certificate.chain, rules.authorities):
             return None
