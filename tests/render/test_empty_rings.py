@@ -1,5 +1,6 @@
 """An empty ring keeps its last members, while the rest of its file stays up to date."""
 
+import os
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from trex_paxos.render import renderer
 from trex_paxos.render.options import FileOptions
 from trex_paxos.render.target import TargetFile
 from trex_paxos.render.template import FileTemplate
+from trex_paxos.runtime import durable
 
 WEB = "[{% for m in serving('web') if m.zone == 'a' %}{{ m.id }}{{ m.address[:0] }}{% endfor %}]"
 REST = "{{ serving() | join(' ', 'id') }}"
@@ -153,6 +155,52 @@ async def test_a_check_does_not_let_a_restore_or_a_wrong_filter_empty_a_list(pro
         await render("a", "web/1")
     async with process(BOTH.replace("'a'", "'typo'"), check="true") as render:
         assert await render("a", "web/1") == ("[web/1]a", STALE)
+
+
+@pytest.mark.parametrize("record", [None, "", "# {\n#  "], ids=["none", "empty", "truncated"])
+@pytest.mark.parametrize("check", [None, "true"])
+async def test_a_file_without_a_record_stays_while_any_ring_is_empty(process, file, record, check):
+    file.write_text("old")
+    if record is not None:
+        file.with_name(".f.rings").write_text(record)
+    async with process(check=check, then=f"touch {file}.loaded") as render:
+        assert await render("a") == ("old", STALE)
+        error = render.renderer.error
+        assert "the ring 'web' is empty" in error and "move the file away" in error
+        assert "allow" not in error and ("add a check" in error) == (check is None)
+        assert not file.with_suffix(".loaded").exists()
+        assert await render("a", "web/1") == ("[web/1]a",)
+
+
+async def test_moving_the_file_away_accepts_the_empty_ring(process, file):
+    file.write_text("old")
+    async with process(check="true") as render:
+        await render("a")
+        file.unlink()
+        assert await render("a") == ("[]a", IDLE)
+    async with process(check="true") as render:
+        assert await render("b") == ("[]b", IDLE)
+
+
+@pytest.mark.parametrize(
+    ("old", "options"), [("", {}), ("[]a", {}), ("old", {"allow_empty": True})]
+)
+async def test_a_file_that_loses_nothing_or_may_be_empty_gets_a_record(process, file, old, options):
+    file.write_text(old)
+    async with process(check="true", **options) as render:
+        assert (await render("a"))[0] == "[]a"
+    async with process(check="true") as render:
+        assert await render("b") == ("[]b", IDLE)
+
+
+async def test_the_record_is_synced(process, file, monkeypatch):
+    synced, sync = set(), durable.sync_file
+    monkeypatch.setattr(
+        durable, "sync_file", lambda fd: (synced.add(os.fstat(fd).st_ino), sync(fd))
+    )
+    async with process() as render:
+        await render("a", "web/1")
+    assert file.with_name(".f.rings").stat().st_ino in synced
 
 
 async def test_members_that_allow_empty_has_removed_do_not_return(process):

@@ -15,7 +15,7 @@ from tests.render.test_template import member
 from tests.voters.client.watch.ports import Ports
 from tests.waiting import until, until_async
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.metadata.commands import Change
+from trex_paxos.core.metadata.commands import Change, LeaseExpire, encode_command
 from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.listeners.listener import replica_of
 from trex_paxos.render import kept_file, renderer, sources
@@ -99,6 +99,44 @@ async def test_new_rings_and_keys_are_listed(ports, file, way):
         await holds(file, "['db', 'web'] {}")
         await ports.admin.put("a/b", "c")
         await holds(file, "['db', 'web'] {'b': 'c'}")
+
+
+async def test_a_key_that_stays_true_is_logged_once(ports, file, caplog):
+    await ports.admin.put("gzip", "off")
+    source = "{% if config.gzip %}{{ config.gzip }}{% endif %} " + SERVERS
+    async with rendering(await source_of(ports, file, "own"), file, source):
+        await holds(file, "off a:1")
+        await ports.admin.join("web/2", address="b:2")
+        await holds(file, "off a:1 b:2")
+    (warning,) = (each for each in caplog.records if event_of(each) == "render.flag.doubted")
+    assert "'gzip'" in warning.getMessage()
+
+
+@pytest.mark.parametrize("way", ["own", "via", "limited"])
+async def test_an_empty_ring_keeps_the_members_that_expired_one_by_one(ports, file, way):
+    async def expire(name):
+        command = encode_command(LeaseExpire(leases[name]))
+        await ports.cluster._propose(await ports.cluster._leader(), command)
+
+    admin, leases = ports.admin, {}
+    for name in "bcde":
+        leases[name] = (await admin.grant(600_000)).slot
+        await admin.join(f"web/{name}", address=f"{name}:1", lease=leases[name])
+    if way == "limited":
+        reader = ports.issue(read_prefixes=("web/",))
+        source = sources.PortSource(addresses_of(await ports.serve("http")), reader)
+    else:
+        source = await source_of(ports, file, way)
+    async with rendering(source, file):
+        await holds(file, "a:1 b:1 c:1 d:1 e:1")
+        await admin.leave("web/1")
+        await admin.revoke(leases["b"])
+        await expire("c")
+        await holds(file, "d:1 e:1")
+        await expire("d")
+        await holds(file, "e:1")
+        await expire("e")
+        await holds(file, "c:1 d:1 e:1")
 
 
 async def test_a_kept_file_outlasts_its_faults_and_a_restart_runs_no_command(

@@ -24,13 +24,13 @@ import anyio
 from trex_paxos.agent.trial import ADVICE, FileResults
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.render.commands import OUTPUT_ENDS, run_command
-from trex_paxos.render.empty_rings import EmptyRings, Rings
+from trex_paxos.render.empty_rings import EmptyRings, OldFile, Rings
 from trex_paxos.render.kept_file import KeptFile
 from trex_paxos.render.options import FileOptions, IdleRingError, RenderError
 from trex_paxos.render.permissions import permissions_of, write_draft
 from trex_paxos.render.renderer import why_unwritten
 from trex_paxos.render.sources import ListenerSource
-from trex_paxos.render.target import beside, on_disk, recorded_rings
+from trex_paxos.render.target import beside, on_disk, read_rendered, recorded_rings
 from trex_paxos.render.template import Facts, load_template
 from trex_paxos.render.turns import SharedCommand, Turns
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
@@ -121,6 +121,7 @@ class FileTrial:
         self, options: FileOptions, source: str | None, facts: Facts
     ) -> RenderError | None:
         empty, template = EmptyRings(partial(_last_rings, options.to)), None
+        old = OldFile(await call_in_thread(partial(read_rendered, options.to)), bool(options.check))
         try:
             template = await call_in_thread(partial(load_template, options, source))
             text = await call_in_thread(partial(template.text, facts, empty))
@@ -133,13 +134,13 @@ class FileTrial:
                 await on_disk(draft.remove)
         except RenderError as error:
             if template and empty.without_last_members:
-                return empty.refusal(error, template.rings)
+                return empty.refusal(error, template.rings, old)
             return error
         except OSError as error:
             return RenderError(why_unwritten(options.to, error))
-        if empty.holds_file(has_check=bool(options.check)):
+        if empty.holds_file(old) and text != old.text:
             # Only a warning, since the servers may be about to start.
-            return empty.refusal(None, ())
+            return empty.refusal(None, (), old)
         return empty.problem()
 
 

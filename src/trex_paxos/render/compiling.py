@@ -10,7 +10,8 @@ from typing import Final
 from jinja2 import StrictUndefined, Template, TemplateSyntaxError, Undefined, meta, nodes
 from jinja2.sandbox import SandboxedEnvironment
 
-from trex_paxos.render.flags import FlagSandbox
+from trex_paxos.render.conditions import mark_tests
+from trex_paxos.render.flags import TEST_FILTERS, FlagSandbox
 from trex_paxos.render.members import Roster
 from trex_paxos.render.options import RenderError
 from trex_paxos.render.origins import Absent, TracingSandbox
@@ -94,8 +95,9 @@ class Compiled:
         sandbox = kind(undefined=StrictUndefined, keep_trailing_newline=True)
         sandbox.policies["json.dumps_kwargs"] = {"sort_keys": True, "default": _for_json}
         sandbox.tests["none"] = lambda value: value is None or isinstance(value, Absent)
-        sandbox.filters.update(FILTERS | PARSERS | NUMBERS)
+        sandbox.filters.update(FILTERS | PARSERS | NUMBERS | TEST_FILTERS)
         tree = sandbox.parse(self._source)
+        mark_tests(tree)
         if skips:
             sandbox.filters.update(skipping_filters(sandbox.filters, lambda: sandbox.roster))
             skip_in_loops(tree)

@@ -1,13 +1,16 @@
 """Decides what a file lists for a ring that has no member to list, unless ``allow_empty`` is set.
 
 A ring may be empty only because its servers cannot reach the voters, so it keeps its *last
-members*, from which the file was last rendered. The rest of the file stays up to date.
+members*, from which the file was last rendered (see also ``expired``). The rest of the file stays
+up to date.
 
 - A last member that is now on standby is dropped, even if that leaves none, because a demoted
   primary must get no requests. It stays only if the template or ``check`` rejects the empty list.
 - A ring without last members is listed as empty, but only a ``check`` can show that the file is
   still valid. Without one, the whole file is kept. It is also kept after a restore, when it may be
   the only list of the servers.
+- A file without a record of its members may be the only list of the servers too. It is kept while
+  any of its rings is empty, whatever the ``check`` would say.
 """
 
 from __future__ import annotations
@@ -34,6 +37,13 @@ class EmptyRing(NamedTuple):
     lists_none: bool
     is_restored: bool
     """True if the ring waits for its members after a restore."""
+
+
+class OldFile(NamedTuple):
+    """The file that a new text would replace. ``text`` is None if it does not exist."""
+
+    text: bytes | None
+    has_check: bool
 
 
 class EmptyRings:
@@ -71,10 +81,15 @@ class EmptyRings:
             if not any(map(_is_on_standby, self.rings[name].members))
         }
 
-    def holds_file(self, *, has_check: bool) -> bool:
+    def holds_file(self, old: OldFile) -> bool:
         """True if the text must not replace the file, because of a ring without last members."""
         rings = self.without_last_members
-        return any(not has_check or self.rings[name].is_restored for name in rings)
+        is_held = not old.has_check or self._is_unrecorded(old)
+        return any(is_held or self.rings[name].is_restored for name in rings)
+
+    def _is_unrecorded(self, old: OldFile) -> bool:
+        # An empty file lists no server, and may only have been made to set its mode.
+        return bool(old.text and self.rings and self._recall and not self._recall())
 
     def learn(self, unusable: Mapping[str, str]) -> bool:
         """Treat these rings as empty. False if that cannot help, because their last members are
@@ -119,14 +134,28 @@ class EmptyRings:
         ]
         return self._kind("; ".join(whys)) if whys else None
 
-    def refusal(self, error: RenderError | None, rings_in_file: Collection[str]) -> RenderError:
+    def refusal(
+        self, error: RenderError | None, rings_in_file: Collection[str], old: OldFile
+    ) -> RenderError:
         """Why a text with rings without last members is not written. ``error`` is how the template
         or the check has failed; None stands for :meth:`holds_file`. The result is an
         :class:`IdleRingError` only if no other ring of ``rings_in_file`` is held up."""
         empty = self.without_last_members
-        ring = self.rings[max(sorted(empty), key=lambda name: self.rings[name].is_restored)]
+        name = max(sorted(empty), key=lambda name: self.rings[name].is_restored)
+        ring = self.rings[name]
         why = f"{ring.problem}. The ring has no last members to keep"
-        if error:
+        if self._is_unrecorded(old) and not ring.is_restored:
+            # No advice to set allow_empty, which would also empty the file in every later outage.
+            why = (
+                f"the ring {name or 'default'!r} is empty, and TRex has no record of the members "
+                "in the existing file, which may list working servers. Start the ring's members. "
+                "If the ring is meant to be empty, move the file away"
+            )
+            if error:
+                why += f", and correct this failure with an empty list: {error}"
+            elif not old.has_check:
+                why += ", and add a check that accepts an empty list"
+        elif error:
             why += f", and this failed with an empty list: {error}"
         elif not ring.is_restored:
             why += ", and there is no check that could accept an empty list"

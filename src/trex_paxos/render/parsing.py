@@ -22,7 +22,7 @@ import msgspec
 from jinja2 import Environment, Undefined, nodes, pass_context, pass_environment
 from jinja2.runtime import Context
 
-from trex_paxos.render.flags import FALSE, TRUE
+from trex_paxos.render.flags import FALSE, TRUE, note_interpretation
 from trex_paxos.render.origins import (
     UNKNOWN,
     Absent,
@@ -55,6 +55,7 @@ def _text_of(value: object) -> str:
 
 
 def _to_bool(value: object) -> bool:
+    note_interpretation(value)
     word = _text_of(value).strip().lower()
     if word not in TRUE + FALSE and not isinstance(value, Absent):
         origin_of(value).refuse(f"is not a boolean. Set it to one of: {', '.join(TRUE + FALSE)}")

@@ -22,7 +22,8 @@ from trex_paxos.core.monitoring.problems import Undone
 from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.stream.listener_faults import Fault
 from trex_paxos.render.commands import OUTPUT_ENDS
-from trex_paxos.render.empty_rings import EmptyRings
+from trex_paxos.render.empty_rings import EmptyRings, OldFile, Rings
+from trex_paxos.render.expired import ExpiredMembers, with_expired
 from trex_paxos.render.options import (
     IdleRingError,
     RenderError,
@@ -32,6 +33,7 @@ from trex_paxos.render.options import (
 from trex_paxos.render.target import TargetFile
 from trex_paxos.render.template import Facts, FileTemplate
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
+from trex_paxos.runtime.deliveries import Reset, SlotChanges
 from trex_paxos.runtime.logs import log_event
 
 LOG: Final = logging.getLogger("trex.render")
@@ -49,6 +51,10 @@ NOT_YET: Final = "it is waiting for the voters, or for the first commands or a p
 EDITED: Final = (
     "another program has changed it. Move that change into the template. To write the file again, "
     "reload the agent, or send SIGHUP to `trex render`"
+)
+STAYS_TRUE: Final = (
+    "means false, but a test counts it as true, because the template also uses the value. To test "
+    'a flag, add `| bool`. To test whether a value is set, use `in`, as in `"KEY" in config`'
 )
 
 
@@ -89,6 +95,7 @@ class Renderer:
         self._pause_s = pause_s
         self._facts: Callable[[], Facts] | None = None
         self._burst = Burst()
+        self._expired = ExpiredMembers()
         self._next_s = 0.0
         """When the next turn is due, even without a change."""
         self._woken = asyncio.Event()
@@ -141,6 +148,7 @@ class Renderer:
     def begin(self, facts: Callable[[], Facts]) -> None:
         """The whole state is known and confirmed. From now on, ``facts`` gives the newest state."""
         self._facts, self._next_s = facts, 0.0
+        self._expired.read_rings(facts())
         self._woken.set()
 
     def read_again(self, template: Path) -> None:
@@ -157,6 +165,11 @@ class Renderer:
         self._report("render.file.edited", "")
         self._next_s = 0.0
         self._woken.set()
+
+    def delivered(self, delivery: SlotChanges | Reset) -> None:
+        """The source has applied ``delivery``."""
+        self._expired.note(delivery, anyio.current_time())
+        self.changed(delivery.changes)
 
     def changed(self, changes: Iterable[Change]) -> None:
         """The state has got these changes."""
@@ -191,14 +204,21 @@ class Renderer:
         return has_changed
 
     async def _write_or_fall_back(self, facts: Facts) -> bool:
-        empty, rejection = EmptyRings(self._target.recall), None
+        self._expired.read_rings(facts)
+        expired = self._expired.recent(now_s := anyio.current_time())
+
+        def recall() -> Rings:
+            return with_expired(self._target.recall(), expired)
+
+        empty, rejection = EmptyRings(recall), None
         try:
             has_changed = await self._write(facts, empty)
         except RenderError as error:
             if not empty.has_dropped_all:
                 raise
-            empty, rejection = EmptyRings(self._target.recall, keeps_standby=True), error
+            empty, rejection = EmptyRings(recall, keeps_standby=True), error
             has_changed = await self._write(facts, empty)
+        self._expired.written(now_s)
         self.empty_rings, self._has_fallen_back = empty.problem(), rejection is not None
         if rejection:
             self.empty_rings = RenderError(
@@ -212,16 +232,18 @@ class Renderer:
             text = await self._text(facts, empty)
             if empty.rings and text == self._written and self._troubles.get("render.file.edited"):
                 return False  # an operator may have listed servers by hand while the ring is empty
-            is_refused = await self._is_held(text, empty)
+            old = await self._old_file(empty)
+            is_refused = empty.holds_file(old) and text != old.text
             has_changed = not is_refused and await self._target.write(
                 text, has_keys=self._template.reads_keys
             )
         except RenderError as error:
             if empty.without_last_members:
-                raise empty.refusal(error, self._template.rings) from error
+                old = await self._old_file(empty)
+                raise empty.refusal(error, self._template.rings, old) from error
             raise
         if is_refused:
-            raise empty.refusal(None, self._template.rings)
+            raise empty.refusal(None, self._template.rings, old)
         if has_changed:
             self._log(logging.INFO, "render.file.written", slot=facts.slot)
         self._written = self._expected = text
@@ -229,13 +251,13 @@ class Renderer:
         await self._target.remember(self._template.rings, is_new=has_changed)
         return has_changed
 
-    async def _is_held(self, text: bytes, empty: EmptyRings) -> bool:
-        if not empty.holds_file(has_check=self._target.has_check):
-            return False
-        return text != await call_in_thread(self._last_text)
+    async def _old_file(self, empty: EmptyRings) -> OldFile:
+        text = await call_in_thread(self._last_text) if empty.without_last_members else None
+        return OldFile(text, self._target.has_check)
 
     async def _text(self, facts: Facts, empty: EmptyRings) -> bytes:
         known, self._meanwhile = self._template.left_out, {}
+        known_true = self._template.stayed_true
         try:
             return await call_in_thread(partial(self._render, facts, empty))
         finally:
@@ -243,6 +265,8 @@ class Renderer:
             self.changed(changes.values())
             for member, why in sorted(self._template.left_out.items() - known.items()):
                 self._log(logging.WARNING, "render.member.omitted", member=member, why=why)
+            for value in sorted(self._template.stayed_true - known_true):
+                self._log(logging.WARNING, "render.flag.doubted", why=f"{value} {STAYS_TRUE}")
 
     def _render(self, facts: Facts, empty: EmptyRings) -> bytes:
         """This blocks."""

@@ -88,7 +88,7 @@ async def _pass_on(source: Source, renderer: Renderer) -> NoReturn:
     while True:
         delivery = await source.next_delivery()
         if isinstance(delivery, SlotChanges | Reset):
-            renderer.changed(delivery.changes)
+            renderer.delivered(delivery)
         else:  # changes were skipped
             renderer.begin(source.facts)
 

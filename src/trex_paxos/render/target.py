@@ -6,7 +6,8 @@ TRex keeps two hidden files beside the rendered file, and only TRex's user and r
 - ``.FILE.trex`` is a lock that keeps out other writers. It also records whether ``then`` still has
   to run, so that a crash does not lose that step.
 - ``.FILE.rings`` records the members from which the file was rendered. A ring that becomes empty
-  keeps these members (see ``empty_rings``).
+  keeps these members (see ``empty_rings``). It is also written with ``allow_empty``, so that the
+  file has a record when that option is turned off.
 
 Both hidden files contain only comments or empty lines, because Apache and Caddy also read hidden
 files when they include a directory.
@@ -77,6 +78,13 @@ def recorded_rings(file: Path) -> Rings:
             json = record.read_bytes().removeprefix(b"#").replace(b"\n#", b"\n")
             return msgspec.json.decode(json, type=dict[str, list[NodeMember]])
     return {}
+
+
+def read_rendered(file: Path) -> bytes | None:
+    """The text of ``file``, or None if it cannot be read. This blocks."""
+    with suppress(OSError):
+        return file.read_bytes() if is_file(file) else None
+    return None
 
 
 class TargetFile:
@@ -187,7 +195,7 @@ class TargetFile:
             await self._on_disk(self._save_rings)
 
     def _save_rings(self) -> None:
-        if self._rings and not self._options.allow_empty:
+        if self._rings:
             with suppress(OSError):  # a full disk must not stop the proxy's reload
                 self._write_record(msgspec.json.encode(self._rings))
                 return
@@ -197,7 +205,7 @@ class TargetFile:
     def _write_record(self, json: bytes) -> None:
         # In many lines, because Apache limits the length even of a comment.
         lines = msgspec.json.format(json, indent=1).replace(b"\n", b"\n# ")
-        write_whole(self._beside("rings"), [b"# ", lines, b"\n"], only_writer=True, synced=False)
+        write_whole(self._beside("rings"), [b"# ", lines, b"\n"], only_writer=True)
 
     def recall(self) -> Rings:
         """The rings of :meth:`remember`, as far as known. This blocks."""
@@ -205,9 +213,7 @@ class TargetFile:
 
     def read(self) -> bytes | None:
         """The file's text, or None if it cannot be read. This blocks."""
-        with suppress(OSError):
-            return self.path.read_bytes() if is_file(self.path) else None
-        return None
+        return read_rendered(self.path)
 
     def _follow_path(self) -> None:
         """Lock the file that the path names now. A link may lead elsewhere, and the note may have

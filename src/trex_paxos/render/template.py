@@ -176,6 +176,8 @@ class FileTemplate:
         self._reads = _Reads()
         self._silent_rings = SilentRings()
         self._flags = Flags()
+        self.stayed_true: set[str] = set()
+        """The values that say false, but that a test in the last text has taken for true."""
         self._roster = Roster(self._flags)
         self._left_out_earlier: dict[str, str] = {}
         """The members that were left out before their ring got its last members instead."""
@@ -249,6 +251,7 @@ class FileTemplate:
             try:
                 text = self._attempt(facts)
                 if not self._learn_flags():
+                    self.stayed_true = self._flags.stayed_true
                     self._refuse_filtered_out(facts, text)
                     return text
             except LostOriginError:

@@ -3,6 +3,9 @@
 from tests.mutants.tree import one
 
 EMPTY_RINGS = "src/trex_paxos/render/empty_rings.py"
+EXPIRED = "src/trex_paxos/render/expired.py"
+FLAGS = "src/trex_paxos/render/flags.py"
+TARGET = "src/trex_paxos/render/target.py"
 PERMISSIONS = "src/trex_paxos/render/permissions.py"
 MEMBERS = "src/trex_paxos/render/members.py"
 PARSING = "src/trex_paxos/render/parsing.py"
@@ -12,6 +15,8 @@ WORDS = "src/trex_paxos/render/words.py"
 OF_TEMPLATE = "render/test_template.py::test_"
 OF_FOLLOWING = "render/test_following.py::test_"
 OF_EMPTY = "render/test_empty_rings.py::test_"
+OF_EXPIRED = "render/test_expired.py::test_"
+OF_FLAGS = "render/test_flags.py::test_"
 OF_PERMISSIONS = "render/test_permissions.py::test_"
 NO_PATH = OF_TEMPLATE + "no_path_leads_to_text_that_is_no_word"
 NO_JSON_PATH = "render/test_filters.py::test_json_brings_only_plain_words_into_a_file"
@@ -93,9 +98,57 @@ MUTANTS = (
         "render-empty-unchecked",
         "only a check lets a ring without last members be empty",
         EMPTY_RINGS,
-        "not has_check or ",
+        "not old.has_check or ",
         "",
         OF_EMPTY + "a_ring_without_last_members_needs_a_check_that_accepts_it",
+    ),
+    one(
+        "render-first-empties",
+        "a file without a record is not emptied",
+        EMPTY_RINGS,
+        " or self._is_unrecorded(old)\n",
+        "\n",
+        OF_EMPTY + "a_file_without_a_record_stays_while_any_ring_is_empty",
+    ),
+    one(
+        "render-record-unsynced",
+        "the record survives a power cut",
+        TARGET,
+        "only_writer=True)",
+        "only_writer=True, synced=False)",
+        OF_EMPTY + "the_record_is_synced",
+    ),
+    one(
+        "render-expired-revoked",
+        "a server that left on purpose does not return",
+        EXPIRED,
+        "delivery.writer is None",
+        "True",
+        OF_EXPIRED + "a_member_that_left_on_purpose_does_not_count",
+    ),
+    one(
+        "render-expired-forgotten",
+        "an outage does not leave one server with all requests",
+        EXPIRED,
+        "(*members, *others)",
+        "members",
+        OF_EXPIRED + "a_member_counts_for_one_lease_before_the_last_left",
+    ),
+    one(
+        "render-default-over-false",
+        "a default does not replace false",
+        FLAGS,
+        "if value._purpose is Purpose.DEFAULT:",
+        "if False:",
+        OF_FLAGS + "a_default_replaces_only_an_empty_value",
+    ),
+    one(
+        "render-print-flips-flag",
+        "printing a flag elsewhere does not turn it on",
+        FLAGS,
+        "if purpose == Purpose.FLAG.value:",
+        "if False:",
+        OF_FLAGS + "printing_a_flag_elsewhere_does_not_change_its_test",
     ),
     one(
         "render-keys-for-all",
