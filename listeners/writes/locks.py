@@ -33,7 +33,7 @@ from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.writes.holders import Holders, busy, lease_in_use
 from trex_paxos.listeners.writes.orders import Order, check_name
 from trex_paxos.listeners.writes.parameters import LeaseWrite
-from trex_paxos.runtime.http.auth import grant_in
+from trex_paxos.runtime.http.auth import NO_PLACE, grant_in
 from trex_paxos.runtime.http.errors import JSON, RefusedError
 from trex_paxos.voters.client.leases import RENEW_AT
 
@@ -84,7 +84,8 @@ class LockRoutes:
 
         Each request renews the lease. The status is 200 only while you hold the lock, 423 while you
         are in its queue, and 404 after the lease has ended. Use a new lease for each attempt, and
-        delete the lease to release the lock.
+        delete the lease to release the lock. If too many requests are waiting, one with `block`
+        gets 429 or 503 instead of waiting, but keeps its place in the queue.
         """
         holders, about = self._holders, asked(request, LockWrite)
         name, lease = about.name, about.lease
@@ -111,6 +112,10 @@ class LockRoutes:
             await holders.sender.send(end, grant_in(request.scope), about.wait_s, has_key=False)
 
         while (own := claims()) and not own[0].token:
+            if full := request.scope["state"].get(NO_PLACE):
+                # Not 423, which clients repeat without a pause.
+                why = f"You are in the queue for {name!r}, but this request cannot wait: {full}"
+                raise RefusedError(full.status, full.reason, f"{why}. Repeat it after a pause")
             if not await watch.touched(self._listener.applied, partial(_is_of, lease), until_s):
                 why = f"You are in the queue for {name!r}. Repeat the request, or delete the lease"
                 raise RefusedError(423, "waiting", why)

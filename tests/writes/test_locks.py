@@ -183,3 +183,37 @@ async def test_waiters_cannot_use_up_the_requests_of_holders(web, monkeypatch):
     assert (await web.put(f"locks/full?lease={late}&block=1")).error == (503, "busy")
     await web.delete(f"leases/{holder}")
     assert (await waits).status == 200
+
+
+@pytest.mark.parametrize("kind", ["lock", "election"])
+@pytest.mark.parametrize(("limit", "status"), [("REQUESTS_MAX", 503), ("CLIENT_REQUESTS_MAX", 429)])
+async def test_a_request_without_a_place_queues_renews_and_gets_its_turn(
+    cluster, tmp_path, client, monkeypatch, kind, limit, status
+):
+    async with serving(cluster, tmp_path, tls=True) as secure:
+        web = holding(cluster, secure, Grant("app", "writer"))
+        holder, last, placed = await web.grant(), await web.grant(), await web.grant()
+        await web.put(f"locks/{kind}{status}-other?lease={await web.grant()}")
+        monkeypatch.setattr(auth, limit, 1)
+        waits = asyncio.create_task(
+            web.put(f"locks/{kind}{status}-other?lease={placed}&block=true")
+        )
+        await queued(secure, f"{kind}{status}-other", 2)
+        renew, renewed = type(client.driver).renew, []
+
+        async def noted(driver, leases, deadline_s):
+            renewed.extend(leases)
+            return await renew(driver, leases, deadline_s)
+
+        monkeypatch.setattr(type(client.driver), "renew", noted)
+        path = f"{kind}s/unplaced{status}?block=true&lease="
+        first = (await web.put(f"{path}{holder}")).json["token"]
+        for _ in range(2):
+            answer = await web.put(f"{path}{last}")
+            assert answer.status == status and "You are in the queue" in answer.json["message"]
+        assert renewed == [holder, last, last]
+        await web.delete(f"leases/{holder}")
+        assert len(secure.listener.state.claims.on_lease[last]) == 1
+        assert (await web.put(f"{path}{last}")).json["token"] > first
+        await web.delete(f"leases/{placed}")
+        assert (await waits).error == NO_LEASE

@@ -39,6 +39,16 @@ REQUESTS_MAX: Final = 256
 CLIENT_REQUESTS_MAX: Final = 64
 """Maximum number of concurrent requests of each kind for one client, which is a user, certificate
 or token at one address."""
+UNPLACED_MAX: Final = 128
+"""Maximum number of concurrent lock requests that have no place to wait. They last seconds while
+the voters are down, and must leave connections for reads."""
+_STREAMS: Final = "streams and long polls"
+_WAITERS: Final = "waiting lock requests"
+_UNPLACED: Final = "lock requests that cannot wait"
+_RIVALS: Final = {_STREAMS: _WAITERS, _WAITERS: _STREAMS}
+"""These two kinds share REQUESTS_MAX places, because twice as many would use up the connections."""
+NO_PLACE: Final = "trex.no_place"
+"""The key, in the state of an ASGI scope, of the refusal for a lock request that must not wait."""
 GRANT: Final = "trex.grant"
 """The key of the caller's rights (a :class:`Grant`) in the state of an ASGI scope."""
 CEILING: Final = "trex.ceiling"
@@ -98,8 +108,7 @@ class Guarded:
         try:
             shown = await self._guard.with_token(_presented(scope))
             caller = await self._caller(shown)
-            kind = _kind_of(scope)
-            self._check_limits(kind, caller.name, shown.address)
+            kind = self._place_for(scope, caller.name, shown.address)
         except RefusedError as refusal:
             await refusal.response()(scope, receive, send)
             return
@@ -174,6 +183,20 @@ class Guarded:
             cast("Connection", scope["state"][CONNECTION]).abort()
             await anyio.sleep_forever()  # until the lost connection cancels the request
 
+    def _place_for(self, scope: Scope, name: str, address: str) -> str:
+        """The kind of place that a request takes. Raises as :meth:`_check_limits` does. A lock
+        request that has no place to wait is still served, because it must renew its lease, and may
+        own the lock already. It takes no place from the renewals of holders."""
+        kind = _kind_of(scope)
+        try:
+            self._check_limits(kind, name, address)
+        except RefusedError as refusal:
+            if kind != _WAITERS:
+                raise
+            kind, scope["state"][NO_PLACE] = _UNPLACED, refusal
+            self._check_limits(kind, name, address)
+        return kind
+
     def _check_limits(self, kind: str, name: str, address: str) -> None:
         """Raise :class:`RefusedError` if too many requests of ``kind`` are being answered, for this
         client or in all. The client is the caller ``name`` at ``address``. A caller without a name
@@ -181,10 +204,13 @@ class Guarded:
         if name and self._asking[kind, name, address] >= CLIENT_REQUESTS_MAX:
             why = f"you already have {CLIENT_REQUESTS_MAX} {kind} in progress, which is the limit"
             raise RefusedError(429, "too_many_requests", why)
-        if not self._shares[kind].has_room(name, REQUESTS_MAX):
-            raise RefusedError(
-                503, "busy", f"the server has reached its limit of {REQUESTS_MAX} concurrent {kind}"
-            )
+        limit = room = UNPLACED_MAX if kind == _UNPLACED else REQUESTS_MAX
+        if (rival := _RIVALS.get(kind)) and (taken := self._shares[rival].total):
+            room = max(limit - taken, limit // 4)  # neither kind can lock the other out
+        if not self._shares[kind].has_room(name, room):
+            what = kind if room == limit else f"{_WAITERS}, {_STREAMS}"
+            why = f"the server has reached its limit of {limit} concurrent {what}"
+            raise RefusedError(503, "busy", why)
 
     def _count(self, kind: str, name: str, address: str, places: int) -> None:
         self._shares[kind].add(name, places)
@@ -194,18 +220,18 @@ class Guarded:
 
 
 def _kind_of(scope: Scope) -> str:
-    """The kind of a request: "renewals", "streams and long polls" or "requests". Each kind has a
-    separate limit of concurrent requests, because streams and long polls last for minutes, and a
-    renewal that is refused can cost a lease."""
+    """The kind of a request: "renewals", _STREAMS, _WAITERS or "requests". Each kind is counted
+    separately, because streams and long polls last for minutes, and a renewal that is refused can
+    cost a lease."""
     path, is_post = scope["path"], scope["method"] == "POST"
     if is_post and path.startswith("/v1/leases/"):
         return "renewals"
     if scope["method"] == "PUT" and path.startswith(_HOLDERS_PREFIXES):
         blocks = QueryParams(scope["query_string"]).get("block", "").lower() in ("true", "1")
-        return "streams and long polls" if blocks else "renewals"
+        return _WAITERS if blocks else "renewals"
     waits_for_work = is_post and path.startswith("/v1/nodes/")
     if path == "/v1/changes" or waits_for_work or "after" in QueryParams(scope["query_string"]):
-        return "streams and long polls"
+        return _STREAMS
     return "requests"
 
 
