@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 import yaml
-from yaml.reader import ReaderError
 
 from trex_paxos.dashboard.keyfiles.values import EXPANDED_CHARS_MAX, Bare, FileFaultError, Table
 from trex_paxos.runtime.files import DEPTH_MAX, TOO_DEEP, at_line
@@ -58,7 +57,8 @@ def documents(text: str) -> list[object]:
         mark = error.problem_mark or error.context_mark
         problem = str(error.problem or error.context)
         raise FileFaultError(at_line(text, mark.line + 1, problem) if mark else problem) from error
-    except ReaderError as error:  # its position is in bytes or characters, depending on the loader
+    except yaml.reader.ReaderError as error:
+        # Its position is in bytes or characters, depending on the loader.
         line = text.partition(chr(error.character))[0].count("\n") + 1
         problem = f"unacceptable character #x{error.character:04x}: {error.reason}"
         raise FileFaultError(at_line(text, line, problem)) from error
