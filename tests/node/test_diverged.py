@@ -77,6 +77,7 @@ def test_a_node_steps_down_and_returns_only_when_it_agrees_again(store, diverge)
     a, b, c = store.serve("abc")
     lease = store.row(c).lease
     diverge(c)
+    assert soon(lambda: store.report_on(c))
     assert ids(store.put(a, KEY, "value")) == {a.name, b.name}
     assert WHY in store.report_on(c)
     diverge.undo()

@@ -78,10 +78,10 @@ def edits_in_a_replay(cls, history, kept=None):
 @each_writer
 def test_a_snapshot_opens_and_its_code_is_unchanged(writer):
     with shop() as cls:
-        local, warnings = restored(cls, STORED[writer]["state"])
-        assert local("prices") == [4, 3] and not warnings
         found = json.loads(rehearsal(STORED[writer]["state"], "--json").out)
         assert (found["verdict"], found["changes"], found["edited_code"]) == ("unchanged", [], [])
+        local, warnings = restored(cls, STORED[writer]["state"])
+        assert local("prices") == [4, 3] and not warnings
 
 
 @each_writer

@@ -19,7 +19,7 @@ from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import count
 from trex_paxos.dashboard.health.codes import Code
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
-from trex_paxos.dashboard.health.evidence.majority import BACK_UP_FIRST, differs, listed
+from trex_paxos.dashboard.health.evidence.majority import differs, listed
 from trex_paxos.dashboard.health.finding import HERE, Finding, Level, first_of, well
 from trex_paxos.dashboard.health.judge import feature_levels
 from trex_paxos.version import OLDEST_PEER
@@ -109,9 +109,9 @@ def versions(evidence: Evidence) -> Iterator[Finding]:
 
 
 def _unless_diverged(reports: Iterable[Status | VoterDigest], advice: str) -> str:
-    """``advice`` to continue an upgrade, unless the voters have diverged. An upgrade restarts them,
-    which could destroy the only correct copy."""
-    return BACK_UP_FIRST if any(map(differs, reports)) else advice
+    """``advice`` to continue an upgrade, or "" if the voters have diverged. An upgrade restarts
+    them, which could destroy the only correct copy."""
+    return "" if any(map(differs, reports)) else advice
 
 
 def unsupported_versions(evidence: Evidence) -> Iterator[Finding]:

@@ -263,7 +263,8 @@ def _checksums(parts: Iterator[tuple[str, str]]) -> tuple[Code, dict[int, int]]:
     texts: dict[str, list[str]] = {}
     for part, text in parts:
         texts.setdefault(part, []).append(text)
-    code, older = {}, {}
+    code: Code = {}
+    older: dict[int, int] = {}
     for part, pieces in texts.items():
         *olds, new = (crc32(it.encode(errors="replace")) for it in spellings("".join(pieces)))
         code[part] = new

@@ -83,7 +83,8 @@ def test_nobody_is_told_to_finish_an_upgrade_while_the_voters_have_diverged(chan
         line for check in ("versions", "replicas") for line in said(cluster.evidence, check)[0]
     ]
     for text in cluster.said, " ".join(line.advice for line in lines):
-        assert ("Finish" in text, "restart none" in text) == (not has_diverged, has_diverged)
+        assert ("Finish" in text) != has_diverged
+    assert cluster.said.count("restart none") == has_diverged
 
 
 def test_status_and_doctor_give_the_whole_reason_as_harmless_text():

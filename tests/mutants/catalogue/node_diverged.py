@@ -6,9 +6,10 @@ _NODE = "src/trex_paxos/node/"
 _RULE = "a diverged node or gateway does not rely on its ring"
 _TESTS = "node/test_diverged.py::test_"
 _ANSWERS = "a_node_answers_no_request_and_ends_none"
+_DIES_OF = {"write-counts-as-unsent": "NotCurrent"}
 
 MUTANTS = tuple(
-    one(f"diverged-{name}", _RULE, _NODE + file, old, new, _TESTS + test)
+    one(f"diverged-{name}", _RULE, _NODE + file, old, new, _TESTS + test, _DIES_OF.get(name, ""))
     for name, file, old, new, test in (
         (
             "gateway-sends",

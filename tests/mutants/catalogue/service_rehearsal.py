@@ -57,8 +57,8 @@ MUTANTS = (
         "unchanged-despite-a-package",
         _TRUE,
         _FINGERPRINT,
-        "_modules_of(cls, with_packages=True)",
-        "_modules_of(cls)",
+        "_modules_of(cls, with_packages=True):",
+        "_modules_of(cls):",
         _NAMED + "[package]",
     ),
     one(

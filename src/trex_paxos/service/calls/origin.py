@@ -111,7 +111,8 @@ def origin_of(service: Service) -> Origin:
 
     Call this at startup, because a deployment may replace the program's files later.
     """
-    older_checksums(service.cls)  # a later restore needs them
+    cls: type = service.cls
+    older_checksums(cls)  # a later restore needs them
     methods = [method for _, method in sorted(service.methods.items())]
     codecs = [codec for codec in service.attributes.values() if codec]
     codecs += [codec for method in methods for codec in method.parameters.values()]
