@@ -207,13 +207,14 @@ async def test_a_request_without_a_place_queues_renews_and_gets_its_turn(
 
         monkeypatch.setattr(type(client.driver), "renew", noted)
         path = f"{kind}s/unplaced{status}?block=true&lease="
-        first = (await web.put(f"{path}{holder}")).json["token"]
+        first = await web.put(f"{path}{holder}")
+        assert first.status == 200
         for _ in range(2):
             answer = await web.put(f"{path}{last}")
             assert answer.status == status and "You are in the queue" in answer.json["message"]
         assert renewed == [holder, last, last]
         await web.delete(f"leases/{holder}")
         assert len(secure.listener.state.claims.on_lease[last]) == 1
-        assert (await web.put(f"{path}{last}")).json["token"] > first
+        assert (await web.put(f"{path}{last}")).json["token"] > first.json["token"]
         await web.delete(f"leases/{placed}")
         assert (await waits).error == NO_LEASE
