@@ -42,8 +42,8 @@ def test_it_sends_nothing_and_names_no_owner(store, diverge, kind):
     store.put(at, KEY, "old")
     diverge(at)
     store.calls.clear()
-    calls = partial(store.put, at, value="new"), partial(store.get, at), at.writers, at.readers
-    for call in calls:
+    put = partial(store.put, at, value="new", deadline_s=1)
+    for call in put, partial(store.get, at, deadline_s=1), at.writers, at.readers:
         with refused():
             call(KEY)
     assert not store.calls
