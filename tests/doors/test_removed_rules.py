@@ -40,14 +40,14 @@ async def test_a_name_of_a_rule_needs_a_whole_chain(is_removed, monkeypatch):
     monkeypatch.setattr("tests.doors.sites.authority", lambda _: TEAM)  # the --client-ca
     async with open_site() as site:
 
-        async def trust(**bundles):
-            rules = {n: rule_for(site.id, WEB, *ca, role="reader") for n, ca in bundles.items()}
-            await site.trust(**{n: mark_of(r) if is_removed else r for n, r in rules.items()})
+        async def trust(name, match, ca):
+            rule = rule_for(site.id, match, ca, role="reader")
+            await site.trust(**{name: mark_of(rule) if is_removed else rule})
 
-        await trust(fleet=[ROOT])
+        await trust("fleet", WEB, ROOT)
         assert "add every CA of your chain" in await refusal(site, TEAM.issue(WEB_1))
         assert not await refusal(site, TEAM.issue("db.example.com"))
-        await trust(fleet=[ROOT, REGION])
+        await trust("another", "proxy", REGION)  # this shows that the chain leads to ROOT
         assert await refusal(site, TEAM.issue(WEB_1))
 
 

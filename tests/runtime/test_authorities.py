@@ -273,11 +273,15 @@ def test_a_rule_limits_a_certificate_that_client_ca_also_accepts(tmp_path):
         folder = lower.issue(name).write(tmp_path / str(next(numbers)), root.pem)
         port.client = client()
         port.client.load_cert_chain(folder / "node.pem", folder / "node.key")
-        grant = port.guard.admit(Presented(port.connect(), None, None)).grant
+        try:
+            grant = port.guard.admit(Presented(port.connect(), None, None)).grant
+        except RefusedError as refusal:
+            return str(refusal)
         return grant.role, grant.prefixes
 
     for bundle in ((root,), (upper,), (lower, upper), (lower, upper, root)):
         assert rights("a.web.example.com", *bundle) == ("writer", ("web/",))
         assert rights("other.example.com", *bundle) == ("admin", ())
-    with pytest.raises(RefusedError, match="has been disabled"):
-        rights("a.web.example.com", root, of_cluster=b"restored from it")
+    assert "add every CA of your chain" in rights("a.web.example.com", lower, root)
+    assert rights("other.example.com", lower, root) == ("admin", ())
+    assert "has been disabled" in rights("a.web.example.com", root, of_cluster=b"restored from it")

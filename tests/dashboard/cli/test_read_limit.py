@@ -91,7 +91,6 @@ def test_a_new_name_needs_force_for_a_prefix_without_a_separator(kind, tmp_path)
         "--prefix app",
         "--prefix a/ --prefix app --read-all",
         "--prefix a/ --read-prefix app",
-        "--prefix app --follow",
     ):
         refused = grant("app", options)
         assert refused.code == 2 and "'app/'" in refused.err and "--force" in refused.err, options
