@@ -45,10 +45,12 @@ class _ConstantDefaults(NodeTransformer):
         match node := super().generic_visit(node):
             case nodes.Or(left=value, right=nodes.Const(value=str(text))) if _word_of(value):
                 return _filtered(value, OR_CONSTANT, text)
-            case nodes.Filter(node=nodes.Expr() as value, args=[nodes.Const(value=constant), *_]):
-                if _replaces_false(node):
-                    return _filtered(_filtered(value, "default", constant), OR_CONSTANT, constant)
-        return node
+            case nodes.Filter(
+                node=nodes.Expr() as value, args=[nodes.Const(value=constant), *_]
+            ) if _replaces_false(node):
+                return _filtered(_filtered(value, "default", constant), OR_CONSTANT, constant)
+            case _:
+                return node
 
 
 class _Marker(NodeTransformer):
@@ -201,10 +203,13 @@ def _word_of(node: nodes.Node) -> str:
 
 def _without_default(node: nodes.Node) -> nodes.Node:
     match node:
-        case nodes.Filter(node=nodes.Expr() as value, args=[nodes.Const()]):
-            if node.name in (*DEFAULTS, OR_CONSTANT):
-                return _without_default(value)
-    return node
+        case nodes.Filter(node=nodes.Expr() as value, args=[nodes.Const()]) if node.name in (
+            *DEFAULTS,
+            OR_CONSTANT,
+        ):
+            return _without_default(value)
+        case _:
+            return node
 
 
 def _replaces_false(node: nodes.Filter) -> bool:
