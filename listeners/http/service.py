@@ -170,9 +170,8 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
                 open_follower(setup.cluster, setup.credentials, setup.name)
             )
             tokens, tls = proofs(site, sock, setup.cluster, setup.credentials)
-            ceiling = _ceiling(
-                listener, setup.ceiling or setup.writer, is_required=setup.needs_ceiling
-            )
+            is_required = setup.needs_ceiling or setup.writer is not None
+            ceiling = _ceiling(listener, setup.ceiling or setup.writer, is_required=is_required)
             if open_writes is not None:
                 writes = await stack.enter_async_context(open_writes(listener, setup))
             if tls is not None:
