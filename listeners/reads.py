@@ -335,6 +335,10 @@ class MemoryReads(ABC):
             is_valid = stamp is not None and stamp == listener.cache_stamp("user:42", "web-1")
             assert is_valid
 
+        The stamp is a slot since which the key has always been routed to ``member``. Listeners can
+        have different stamps, so never put one into the key of a shared cache. Instead, store
+        :attr:`applied` with the value, and use the value only if that slot is at least the stamp.
+
         Keys that stay with ``member`` keep their stamps when other members join or leave. However,
         a stamp also changes:
 
