@@ -99,7 +99,7 @@ fmt:
 coverage:
     .venv/bin/coverage run -m pytest -q -p no:cacheprovider tests/core
     .venv/bin/coverage report
-    .venv/bin/coverage run --source src/trex_paxos/etcd/wire/http2 -m pytest -q -p no:cacheprovider tests/etcd/wire/http2/test_rfc.py
+    .venv/bin/coverage run --source add_ons/etcd/wire/http2 -m pytest -q -p no:cacheprovider tests/etcd/wire/http2/test_rfc.py
     .venv/bin/coverage report
 
 # play seeds of a simulator: NAME [--seed N] [--seeds K]; without a name, list the simulators

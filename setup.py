@@ -1,6 +1,6 @@
 """Where the packages and the files of ``deploy/`` are. Everything else is in pyproject.toml.
 
-In a checkout, four parts of ``src/trex_paxos`` are symbolic links to the folders at the top. A ZIP
+In a checkout, the parts of ``src/trex_paxos`` are symbolic links to the folders at the top. A ZIP
 file has no links, and neither has a clone on Windows. There, the parts are taken from the folders
 themselves: else the build would succeed without them.
 """
@@ -17,6 +17,10 @@ PARTS = {
     "voters": "voters",
     "listeners": "listeners",
     "dashboard": "dashboard",
+    "node": "add_ons/node",
+    "partitions": "add_ons/partitions",
+    "service": "add_ons/service",
+    "etcd": "add_ons/etcd",
 }
 PRIVATE = ("cluster", "authority", "credentials", "keys.toml", "*.backup", "*.key", "*.pem")
 """What a user may have made in ``deploy/``, and no package may carry. MANIFEST.in has the same."""
@@ -41,10 +45,11 @@ class BuildWithDeployFiles(build_py):
 
     def run(self) -> None:
         """Build the package. An editable install reads the files in the checkout."""
+        # An earlier build leaves modules that have moved since, and they would hide the new ones.
+        shutil.rmtree(Path(self.build_lib, "trex_paxos"), ignore_errors=True)
         super().run()
         if not self.editable_mode:
             target = Path(self.build_lib, "trex_paxos", "deploy")
-            shutil.rmtree(target, ignore_errors=True)  # of an earlier build
             left_out = shutil.ignore_patterns(*PRIVATE, "__pycache__")
             shutil.copytree("deploy", target, ignore=left_out)
 

@@ -31,7 +31,7 @@ from typing import Any, Final
 from benchmarks.processes import START_S, cpu_s, memory_mib, own_mib, tree
 from tests.waiting import until
 from trex_paxos import connect_blocking
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster
 
 CONSUL: Final = shutil.which("consul") or ""

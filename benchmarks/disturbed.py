@@ -47,6 +47,7 @@ import anyio
 
 from benchmarks.latency import percentile
 from benchmarks.processes import FIRST, OTHERS, place, set_voters_apart
+from trex_paxos.client.driver.driver import Driver, open_driver
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry, parse_cluster
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.wire.frames import Channel, Identity, encode_body, frame
@@ -54,7 +55,6 @@ from trex_paxos.core.wire.messages import CatchupRequest, Follow
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.fanout import FollowerFeed, open_feed
-from trex_paxos.voters.driver.driver import Driver, open_driver
 from trex_paxos.voters.net.multicast import multicast_receiver
 
 START_S = 60.0

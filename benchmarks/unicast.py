@@ -45,11 +45,11 @@ from benchmarks.latency import latency_ms
 from benchmarks.peers.systems import SERVERS, Etcd, build
 from benchmarks.peers.turns import run_load
 from benchmarks.processes import FIRST, OTHERS, cpu_s, place, set_voters_apart
+from trex_paxos.client.driver.driver import Driver, open_driver
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import open_listener
-from trex_paxos.voters.driver.driver import Driver, open_driver
 
 START_S = 120.0
 IDLE_S = 3.0

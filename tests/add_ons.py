@@ -24,7 +24,7 @@ PASSED = (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED)
 
 def folders_at_risk(name: str) -> list[str]:
     """A change in one of these folders makes the add-on's stories run."""
-    return [f"src/trex_paxos/{name}", f"tests/{name}", "trex_core", "voters"]
+    return [f"add_ons/{name}", f"tests/{name}", "trex_core", "voters", "src/trex_paxos/client"]
 
 
 def first_at_risk(name: str, paths: Iterable[str]) -> str | None:

@@ -8,8 +8,8 @@ from typing import Any
 
 from msgspec import inspect
 
+from trex_paxos.admin.cluster_init import KNOBS, VOTER_KNOBS
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.dashboard.admin.cluster_init import KNOBS, VOTER_KNOBS
 
 MEANINGS: dict[str, Mapping[str, str]] = {
     "": {

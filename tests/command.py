@@ -14,8 +14,8 @@ from typing import Any
 
 from typer.testing import CliRunner
 
-from trex_paxos.dashboard.cli import __main__ as cli
-from trex_paxos.dashboard.cli.__main__ import app
+from trex_paxos.cli import __main__ as cli
+from trex_paxos.cli.__main__ import app
 
 TREX = Path(sys.executable).with_name("trex")
 """The installed program, for a test that talks to it while it runs."""

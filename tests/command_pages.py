@@ -57,8 +57,8 @@ def commands() -> str:
 
 
 def _programs() -> dict[str, Any]:
-    from trex_paxos.dashboard.cli.__main__ import app as trex
-    from trex_paxos.dashboard.tui.main import app as dash
+    from trex_paxos.cli.__main__ import app as trex
+    from trex_paxos.dashboard.main import app as dash
     from trex_paxos.listeners.__main__ import app as listener
     from trex_paxos.voters.__main__ import app as voter
 

@@ -12,7 +12,7 @@ import psycopg
 import pytest
 
 from tests.waiting import SOON_S, until
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 
 INITDB = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
 needs_postgres = pytest.mark.skipif(

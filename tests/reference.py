@@ -22,14 +22,14 @@ from trex_paxos.core.errors import BaseTrexError
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 RETURNED = {
-    "trex_paxos.voters.client.lost_event": ["LostEvent"],
-    "trex_paxos.voters.client.recipes": ["Barrier", "Counter"],
+    "trex_paxos.client.lost_event": ["LostEvent"],
+    "trex_paxos.client.recipes": ["Barrier", "Counter"],
     "trex_paxos.partitions.client.groups": ["Partitions"],
-    "trex_paxos.voters.client.plans.api": ["Plans", "BlockingPlans"],
-    "trex_paxos.voters.client.rings": ["Rings", "BlockingRings"],
-    "trex_paxos.voters.client.blocking": ["BlockingBarrier", "BlockingCounter"],
+    "trex_paxos.client.plans.api": ["Plans", "BlockingPlans"],
+    "trex_paxos.client.rings": ["Rings", "BlockingRings"],
+    "trex_paxos.client.blocking": ["BlockingBarrier", "BlockingCounter"],
     "trex_paxos.partitions.client.blocking": ["BlockingPartitions"],
-    "trex_paxos.voters.driver.connection_state": ["States"],
+    "trex_paxos.client.driver.connection_state": ["States"],
     "trex_paxos.core.metadata.rings.ring": ["Effect", "Move", "Range", "RingDelta"],
     "trex_paxos.core.metadata.rings.balanced": ["Entry"],
     "trex_paxos.core.metadata.ordered": ["Ordered"],
@@ -85,7 +85,7 @@ HOMES_OF_CONSTANTS = (
     "trex_paxos.core.metadata.commands",
     "trex_paxos.core.wire.messages",
     "trex_paxos.listeners.replica",
-    "trex_paxos.voters.driver.driver",
+    "trex_paxos.client.driver.driver",
     "trex_paxos.voters.server.voter",
 )
 """Where to look for a constant that a docstring names, if its own module does not have it."""

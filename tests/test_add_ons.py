@@ -48,7 +48,7 @@ def test_the_folders_that_decide_exist():
 @pytest.mark.parametrize(
     ("path", "expected"),
     [
-        ("src/trex_paxos/etcd/code.py", ("etcd",)),
+        ("add_ons/etcd/code.py", ("etcd",)),
         ("tests/node/code.py", ("node",)),
         ("tests/service/new/code.py", ("service",)),
         ("trex_core/code.py", NAMES),

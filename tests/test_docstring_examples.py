@@ -39,13 +39,13 @@ from tests import reference
 from tests.reference import EXAMPLE
 from tests.voters.client.watch.ports import Ports
 from trex_paxos import engine, listeners, testing, voters
-from trex_paxos.dashboard.admin.cluster_init import cluster_file
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.cluster_init import cluster_file
+from trex_paxos.admin.ports import PortBlock
+from trex_paxos.client.rings import BlockingRings
 from trex_paxos.runtime.aio.loop_thread import LoopThread
 from trex_paxos.testing.certificates import make_timeless_authority
 from trex_paxos.testing.cluster import JOURNAL, TIMING
 from trex_paxos.voters import do, when
-from trex_paxos.voters.client.rings import BlockingRings
 
 PACKAGE = Path(trex_paxos.__file__).parent
 CODE = re.compile(r"\n\n {4}|>>>|```")

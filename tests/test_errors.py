@@ -13,9 +13,9 @@ import trex_paxos
 from tests.credentials import folder
 from tests.voters.fake_gateway import Do, FakeCluster
 from trex_paxos import BaseTrexError
+from trex_paxos.client.plans import hand_run  # noqa: F401 - it has subclasses of Rejected
 from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.voters import OutcomeUnknown, TrexError, connect
-from trex_paxos.voters.client.plans import hand_run  # noqa: F401 - it has subclasses of Rejected
 
 EXAMPLES = {
     "str": "text",

@@ -20,12 +20,12 @@ from tests.voters.fake_gateway import FakeCluster
 from tests.voters.here import some_cluster
 from tests.waiting import until
 from trex_paxos import connect, connect_blocking, metrics
+from trex_paxos.client.driver.failures import FAILURES
 from trex_paxos.core.credentials import ExpiredError
 from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.listeners import replica
 from trex_paxos.testing import open_cluster_blocking
 from trex_paxos.voters import TrexError, Unauthorized
-from trex_paxos.voters.driver.failures import FAILURES
 
 WORKERS = """
 import os, sys, trex_paxos

@@ -13,8 +13,8 @@ from tests.test_house import ROOT, sources
 PRODUCT = ("trex_core", "voters", "listeners", "dashboard", "src", "examples", "deploy")
 ALLOWED = {
     "_current_frames": {
-        "src/trex_paxos/service/testing/class_source.py",
-        "src/trex_paxos/partitions/client/pool_threads.py",
+        "add_ons/service/testing/class_source.py",
+        "add_ons/partitions/client/pool_threads.py",
     },
     "_current_exceptions": set(),
     "dump_traceback": set(),

@@ -25,12 +25,12 @@ PACKAGES = (
     "dashboard",
     "src/trex_paxos/agent",
     "src/trex_paxos/engine",
-    "src/trex_paxos/etcd",
-    "src/trex_paxos/node",
-    "src/trex_paxos/partitions",
-    "src/trex_paxos/render",
+    "add_ons/etcd",
+    "add_ons/node",
+    "add_ons/partitions",
+    "src/trex_paxos/agent/render",
     "src/trex_paxos/runtime",
-    "src/trex_paxos/service",
+    "add_ons/service",
 )
 TOTALS = {
     "voters.gateway": "whatever comes is answered, or closes the connection",
@@ -81,9 +81,9 @@ KNOWN = {
     "trex_core/wire/frames.py": "wire.",
     "trex_core/metadata/commands.py": "metadata.",
     "trex_core/metadata/calls.py": "calls.",
-    "src/trex_paxos/service/values/codec.py": "service.",
+    "add_ons/service/values/codec.py": "service.",
     **{
-        f"src/trex_paxos/service/values/{name}.py": "service."
+        f"add_ons/service/values/{name}.py": "service."
         for name in (
             "containers",
             "hashes",
@@ -96,30 +96,30 @@ KNOWN = {
         )
     },
     "voters/storage/results.py": None,  # entries of a fixed size, each with a checksum
-    "src/trex_paxos/service/calls/meaning.py": None,  # what its own voter wrote
-    "src/trex_paxos/service/calls/origin.py": "service.",
-    "src/trex_paxos/service/snapshots/pieces.py": "service.",
-    "src/trex_paxos/service/snapshots/objects/table.py": "objects.",
-    "src/trex_paxos/service/calls/kept_calls.py": "objects.",
-    "src/trex_paxos/service/snapshots/changes/typed_values.py": "objects.",
-    "src/trex_paxos/service/snapshots/processes.py": None,  # what its own fork sent
-    "src/trex_paxos/service/snapshots/verify/record.py": None,  # the same
+    "add_ons/service/calls/meaning.py": None,  # what its own voter wrote
+    "add_ons/service/calls/origin.py": "service.",
+    "add_ons/service/snapshots/pieces.py": "service.",
+    "add_ons/service/snapshots/objects/table.py": "objects.",
+    "add_ons/service/calls/kept_calls.py": "objects.",
+    "add_ons/service/snapshots/changes/typed_values.py": "objects.",
+    "add_ons/service/snapshots/processes.py": None,  # what its own fork sent
+    "add_ons/service/snapshots/verify/record.py": None,  # the same
     "src/trex_paxos/runtime/code_fingerprint.py": None,  # what its own voter wrote
-    "src/trex_paxos/service/values/constraints.py": "service.",
-    "src/trex_paxos/service/values/steps.py": "service.",
-    "src/trex_paxos/service/values/zones.py": "objects.",
-    "src/trex_paxos/service/dumps/showing.py": "dumps.dump",
-    "src/trex_paxos/service/shards/machine.py": "shards.",
-    "src/trex_paxos/service/dumps/checking.py": "dumps.load",
-    "src/trex_paxos/service/dumps/dumping.py": "dumps.dump",
-    "src/trex_paxos/service/shards/groups.py": None,  # the result of a request, from a voter by TLS
+    "add_ons/service/values/constraints.py": "service.",
+    "add_ons/service/values/steps.py": "service.",
+    "add_ons/service/values/zones.py": "objects.",
+    "add_ons/service/dumps/showing.py": "dumps.dump",
+    "add_ons/service/shards/machine.py": "shards.",
+    "add_ons/service/dumps/checking.py": "dumps.load",
+    "add_ons/service/dumps/dumping.py": "dumps.dump",
+    "add_ons/service/shards/groups.py": None,  # the result of a request, from a voter by TLS
     "trex_core/metadata/encoding.py": "metadata.state_from",
     "trex_core/metadata/open_lists.py": "metadata.decode_question",
     "trex_core/metadata/plans.py": "metadata.plan_of",
     "trex_core/metadata/nodes/faults.py": "node.report",
     "trex_core/metadata/nodes/notes.py": "node.wait_note",
     "trex_core/metadata/partitions/layout.py": "partitions.record",
-    "src/trex_paxos/node/core/stamps.py": "node.request",
+    "add_ons/node/core/stamps.py": "node.request",
     "trex_core/metadata/rings/ring.py": None,  # words of a digest of its own
     "trex_core/sessions.py": "sessions.",
     "trex_core/wire/messages.py": "messages.",
@@ -151,19 +151,19 @@ KNOWN = {
     "src/trex_paxos/runtime/logs.py": None,  # lines that its own child writes
     "src/trex_paxos/runtime/portable.py": None,  # the user of a socket, from the kernel
     "src/trex_paxos/runtime/net/sockets.py": None,  # the list of interfaces, from the kernel
-    "src/trex_paxos/service/snapshots/sqlite_pages.py": None,  # what SQLite has just serialised
-    "src/trex_paxos/etcd/wire/mapping.py": "etcd.",
-    "src/trex_paxos/etcd/wire/http2/connection.py": "etcd.http2",
-    "src/trex_paxos/etcd/wire/http2/headers.py": "etcd.http2",
+    "add_ons/service/snapshots/sqlite_pages.py": None,  # what SQLite has just serialised
+    "add_ons/etcd/wire/mapping.py": "etcd.",
+    "add_ons/etcd/wire/http2/connection.py": "etcd.http2",
+    "add_ons/etcd/wire/http2/headers.py": "etcd.http2",
     "voters/config.py": "voters.decode_setup",
-    "voters/client/watch/http_port.py": "watch.event",
-    "voters/client/watch/etcd_port.py": "watch.line",
-    "voters/client/watch/exchange.py": "watch.failure",
+    "src/trex_paxos/client/watch/http_port.py": "watch.event",
+    "src/trex_paxos/client/watch/etcd_port.py": "watch.line",
+    "src/trex_paxos/client/watch/exchange.py": "watch.failure",
     "voters/storage/segments.py": "journal.",
     "voters/net/archive_channel.py": None,  # lines that its own voter writes
-    "voters/driver/admin.py": None,  # of a reply that wire.decode_reply took, from a voter by TLS
-    "voters/driver/driver.py": None,  # the same
-    "voters/driver/arguments.py": None,  # what it has just encoded itself
+    "src/trex_paxos/client/driver/admin.py": None,  # of a reply that wire.decode_reply took, from a voter by TLS
+    "src/trex_paxos/client/driver/driver.py": None,  # the same
+    "src/trex_paxos/client/driver/arguments.py": None,  # what it has just encoded itself
     "listeners/sql/queries.py": None,  # the tree that DuckDB's parser made of a query
     "listeners/sql/unix_socket.py": "sql.",
     "listeners/store/load.py": None,  # what it wrote itself, in a database with checksums
@@ -173,16 +173,16 @@ KNOWN = {
     "listeners/children/launcher.py": None,  # what its own listener gives it
     "src/trex_paxos/runtime/credentials.py": None,  # the operator's own certificate
     "trex_core/monitoring/vitals.py": None,  # lines that its own voter or listener writes
-    "dashboard/admin/authority.py": None,  # files of the operator's own, read by access.holder_of
-    "dashboard/keyfiles/formats.py": None,  # the same: what `trex config apply` is given
-    "dashboard/keyfiles/consul_etcd.py": None,  # and `trex config import`
-    "src/trex_paxos/etcd/importer/source.py": None,  # and the etcd that the operator names to it
-    "src/trex_paxos/etcd/importer/target.py": None,  # its own record, from a voter by TLS
-    "voters/txnfile.py": "http.txn",
+    "src/trex_paxos/admin/authority.py": None,  # files of the operator's own, read by access.holder_of
+    "src/trex_paxos/cli/keyfiles/formats.py": None,  # the same: what `trex config apply` is given
+    "src/trex_paxos/cli/keyfiles/consul_etcd.py": None,  # and `trex config import`
+    "add_ons/etcd/importer/source.py": None,  # and the etcd that the operator names to it
+    "add_ons/etcd/importer/target.py": None,  # its own record, from a voter by TLS
+    "src/trex_paxos/client/txnfile.py": "http.txn",
     "listeners/writes/holders.py": None,  # an error that its own process has encoded
     "listeners/writes/orders.py": None,  # a body that the route's own decoder has taken
-    "src/trex_paxos/render/sources.py": None,  # the answer of the listener that the user names
-    "src/trex_paxos/render/parsing.py": None,  # tests/render/test_filters.py
+    "src/trex_paxos/agent/render/sources.py": None,  # the answer of the listener that the user names
+    "src/trex_paxos/agent/render/parsing.py": None,  # tests/render/test_filters.py
     "src/trex_paxos/agent/dns/answers.py": None,  # tests/agent/dns/test_bad_input.py
     "src/trex_paxos/agent/dns/wire.py": None,  # the same
     "src/trex_paxos/agent/reading.py": None,  # the operator's own file
@@ -191,20 +191,20 @@ KNOWN = {
     "src/trex_paxos/agent/handover.py": None,  # what its own process has passed on
     "src/trex_paxos/agent/following.py": None,  # its own file, which is ignored if it is damaged
     "src/trex_paxos/agent/failed_start.py": None,  # the same
-    "src/trex_paxos/render/target.py": None,  # the same
-    "dashboard/tui/past_events.py": None,  # a row of its own listener's store
-    "src/trex_paxos/node/http/tickets.py": "http.ticket",
-    "src/trex_paxos/node/http/caller.py": None,  # an error that its own service has encoded
-    "src/trex_paxos/service/listener/http_calls.py": None,  # a result, from a voter by TLS
-    "dashboard/cli/commands/sql.py": None,  # JSON that its own listener made
-    "src/trex_paxos/service/cli/call.py": None,  # the result of a call, from a voter by TLS
-    "src/trex_paxos/service/testing/determinism.py": None,  # what its own children write
-    "src/trex_paxos/service/testing/replay.py": None,  # the job that its own parent writes
-    "dashboard/tui/sql_text.py": "dashboard.sqltext",
-    "dashboard/importers/conftool.py": "dashboard.conftool",
-    "dashboard/tui/recording.py": "dashboard.recording",
-    "dashboard/health/gather/neighbours.py": None,  # the kernel's answer
-    "dashboard/demo/scenario.py": None,  # lines of its own children
+    "src/trex_paxos/agent/render/target.py": None,  # the same
+    "dashboard/past_events.py": None,  # a row of its own listener's store
+    "add_ons/node/http/tickets.py": "http.ticket",
+    "add_ons/node/http/caller.py": None,  # an error that its own service has encoded
+    "add_ons/service/listener/http_calls.py": None,  # a result, from a voter by TLS
+    "src/trex_paxos/cli/commands/sql.py": None,  # JSON that its own listener made
+    "add_ons/service/cli/call.py": None,  # the result of a call, from a voter by TLS
+    "add_ons/service/testing/determinism.py": None,  # what its own children write
+    "add_ons/service/testing/replay.py": None,  # the job that its own parent writes
+    "dashboard/sql_text.py": "dashboard.sqltext",
+    "src/trex_paxos/cli/importers/conftool.py": "dashboard.conftool",
+    "dashboard/recording.py": "dashboard.recording",
+    "src/trex_paxos/health/gather/neighbours.py": None,  # the kernel's answer
+    "src/trex_paxos/cli/demo/scenario.py": None,  # lines of its own children
 }
 FORMATS = {"msgpack", "json", "toml"}  # of msgspec
 CALLS = {"Decoder", "loads", "unpack", "unpack_from", "load_pem_x509_certificate",

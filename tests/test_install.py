@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from trex_paxos.dashboard.cli.commands.deploy_files import MODES
+from trex_paxos.cli.commands.deploy_files import MODES
 
 ROOT = Path(__file__).parent.parent
 FOLDERS = {
@@ -109,10 +109,10 @@ def test_an_editable_install_works_without_links(without_links, tmp_path):
 import site, sys
 site.addsitedir({str(tmp_path / "site")!r})
 sys.path.append({sysconfig.get_path("purelib")!r})
-import trex_paxos.core.levels, trex_paxos.dashboard.fmt, trex_paxos.listeners, trex_paxos.voters
+import trex_paxos.core.levels, trex_paxos.health.fmt, trex_paxos.listeners, trex_paxos.voters
 assert trex_paxos.voters.connect is trex_paxos.connect
 print(trex_paxos.core.levels.__file__)
-from trex_paxos.dashboard.cli.commands.deploy_files import Path, deploy_files
+from trex_paxos.cli.commands.deploy_files import Path, deploy_files
 deploy_files(Path({str(tmp_path / "written")!r}))
 """
     ran = subprocess.run(

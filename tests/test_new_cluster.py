@@ -10,8 +10,8 @@ from tests.credentials import folder
 from tests.node.labels import in_memory_label
 from tests.voters.here import SOON_S, Here, some_cluster
 from trex_paxos import connect, open_node
+from trex_paxos.cli.keyfiles import bulk
 from trex_paxos.core.levels import LEVEL
-from trex_paxos.dashboard.keyfiles import bulk
 from trex_paxos.etcd.cli import move
 from trex_paxos.voters.server import requests
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser

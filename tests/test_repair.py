@@ -30,9 +30,9 @@ from repair.machines import Delivery
 from repair.on_server import aside, journal
 from repair.on_server.reply import read_reply, write_reply
 
+from trex_paxos.admin.cluster_init import cluster_file
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.seed import LIFE_SLOTS
-from trex_paxos.dashboard.admin.cluster_init import cluster_file
 
 HOSTS = [f"trex{number}" for number in range(1, 6)]
 BACKUP = trex.Snapshot(Path("trex.backup"), None, slot=100)

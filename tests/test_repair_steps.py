@@ -10,9 +10,9 @@ import shutil
 import pytest
 
 from tests.machines.folders import Folders
+from trex_paxos.admin.authority import read_authority
+from trex_paxos.admin.cluster_init import init_cluster
 from trex_paxos.core.cluster import parse_cluster
-from trex_paxos.dashboard.admin.authority import read_authority
-from trex_paxos.dashboard.admin.cluster_init import init_cluster
 
 USER = getpass.getuser()
 SEND = f"send trex1 {USER} voter-1"

@@ -74,7 +74,7 @@ def test_without_a_change_only_the_upgrades_run(repository):
 
 @pytest.mark.parametrize(
     "path",
-    ["src/trex_paxos/agent/dns/port.py", "src/trex_paxos/render/a.py"],
+    ["src/trex_paxos/agent/dns/port.py", "src/trex_paxos/agent/render/a.py"],
 )
 def test_a_part_brings_its_stories_and_simulators(repository, path):
     edit(repository, path)

@@ -24,6 +24,8 @@ from pathlib import Path
 from typing import Any, Final, TypeVar, Unpack, overload
 
 from trex_paxos.add_ons import load_add_on
+from trex_paxos.client.blocking import BlockingClient, connect_blocking
+from trex_paxos.client.blocking_driver import BlockingDriver, open_driver_blocking
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor
@@ -35,8 +37,6 @@ from trex_paxos.runtime.aio.loop_thread import (
 )
 from trex_paxos.runtime.cluster_file import ClusterSource
 from trex_paxos.runtime.http.binding import HttpOptions
-from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking
-from trex_paxos.voters.client.blocking_driver import BlockingDriver, open_driver_blocking
 from trex_paxos.voters.config import VoterFailedError
 from trex_paxos.voters.own_clients import ClientOptions, DriverOptions
 from trex_paxos.voters.server.startup import open_voter

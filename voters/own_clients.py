@@ -17,8 +17,8 @@ from trex_paxos.core.machine import Machine
 from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 
 if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
-    from trex_paxos.voters.driver.driver import Driver
+    from trex_paxos.client.api import Client
+    from trex_paxos.client.driver.driver import Driver
 
 T = TypeVar("T")
 
@@ -60,7 +60,7 @@ class OwnClients:
 
     def connect(self, **options: Unpack[ClientOptions]) -> AbstractAsyncContextManager[Client]:
         """As :func:`trex_paxos.connect`, with the credentials of this voter."""
-        from trex_paxos.voters.client.api import connect
+        from trex_paxos.client.api import connect
 
         return connect(*self.access, **options)
 
@@ -88,6 +88,6 @@ class OwnClients:
 
     def open_driver(self, **options: Unpack[DriverOptions]) -> AbstractAsyncContextManager[Driver]:
         """As :func:`trex_paxos.open_driver`, with the credentials of this voter."""
-        from trex_paxos.voters.driver.driver import open_driver
+        from trex_paxos.client.driver.driver import open_driver
 
         return open_driver(*self.access, **options)

@@ -27,11 +27,11 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
 from benchmarks.crowd.cluster import FOLDER, LEAN_ADDRESSES
+from trex_paxos.admin.authority import AUTHORITY_FOLDER, AUTHORITY_KEY_FILE
 from trex_paxos.core.access.grants import Grant, uri_of
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.metadata import commands
 from trex_paxos.core.wire.messages import Status
-from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER, AUTHORITY_KEY_FILE
 from trex_paxos.runtime.credentials import AUTHORITY_FILE
 
 TTL_S = 10

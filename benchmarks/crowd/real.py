@@ -16,10 +16,10 @@ import msgspec
 
 from benchmarks.crowd.holders import GRACE_S, TTL_S, Report
 from trex_paxos import connect
+from trex_paxos.client.driver.connection_state import clock_s
+from trex_paxos.client.leases import DRIFT, RENEW_AT
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.voters import Client, Registration, TrexError
-from trex_paxos.voters.client.leases import DRIFT, RENEW_AT
-from trex_paxos.voters.driver.connection_state import clock_s
 
 LOOK_S = 0.1
 TTL_MS = TTL_S * 1000

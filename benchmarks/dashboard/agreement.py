@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from trex_paxos.dashboard.health.evidence.majority import Health
-from trex_paxos.dashboard.health.show import doctor
+from trex_paxos.health.evidence.majority import Health
+from trex_paxos.health.show import doctor
 
 DOWN = ("TrexVoterDown", "TrexListenerDown")
 NOT_READY = ("TrexVoterNotReady", "TrexListenerNotReady")

@@ -32,12 +32,12 @@ import anyio
 import anyio.to_thread
 
 from benchmarks.processes import cpu_s, memory_mib
+from trex_paxos.client.driver.driver import Driver, open_driver
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners.listener import SOCKET_FILE
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
-from trex_paxos.voters.driver.driver import Driver, open_driver
 
 WIDTH, HEIGHT = 120, 40
 PROGRAMS = Path(sys.executable).parent

@@ -42,21 +42,21 @@ import msgspec
 
 from benchmarks.dashboard.agreement import alerts_differ, doctor_differs, essence, probes_differ
 from benchmarks.dashboard.monitored import Prometheus
+from trex_paxos.admin import authority
+from trex_paxos.admin.ports import PortBlock
+from trex_paxos.client import Client, TrexError, connect
 from trex_paxos.core.access import Grant, voter_name
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
-from trex_paxos.dashboard.admin import authority
-from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.dashboard.health.evidence.majority import Health
-from trex_paxos.dashboard.health.finding import Finding
-from trex_paxos.dashboard.health.gather.replies import evidence_of
-from trex_paxos.dashboard.health.judge import leadership
-from trex_paxos.dashboard.health.judge.leadership import LEADERS_OFTEN
-from trex_paxos.dashboard.health.judge.verdict import Verdict
+from trex_paxos.dashboard.feed import Feed, open_feed
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.dashboard.tui.feed import Feed, open_feed
-from trex_paxos.dashboard.tui.state import judgement
-from trex_paxos.dashboard.tui.state.view import View, reduce
-from trex_paxos.voters.client import Client, TrexError, connect
+from trex_paxos.dashboard.state import judgement
+from trex_paxos.dashboard.state.view import View, reduce
+from trex_paxos.health.evidence.majority import Health
+from trex_paxos.health.finding import Finding
+from trex_paxos.health.gather.replies import evidence_of
+from trex_paxos.health.judge import leadership
+from trex_paxos.health.judge.leadership import LEADERS_OFTEN
+from trex_paxos.health.judge.verdict import Verdict
 
 ROOT = Path(__file__).resolve().parents[2]
 LOOK_S = 0.1

@@ -24,7 +24,7 @@ from tests.dashboard.stage import on_stage
 from trex_paxos.core.metadata.commands import ConfigDelete, ConfigEntry, encode_command
 from trex_paxos.core.metadata.state import state_of
 from trex_paxos.core.metadata.transitions import apply
-from trex_paxos.dashboard.tui.tabs.keys import KeysPane, KeyTable
+from trex_paxos.dashboard.tabs.keys import KeysPane, KeyTable
 
 FEW, MANY = 2_000, 200_000
 SHAPES: dict[str, Callable[[int], str]] = {

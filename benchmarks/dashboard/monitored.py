@@ -28,7 +28,7 @@ from typing import Any
 import anyio
 import yaml
 
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters import TrexError, connect
 

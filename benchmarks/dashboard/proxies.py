@@ -20,7 +20,7 @@ from pathlib import Path
 from tests.e2e.docs.proxy_site import NUMBERS, PROXIES, RELOADED, Site, failed, open_site, state_of
 from tests.waiting import SOON_S, until
 from trex_paxos import connect_blocking
-from trex_paxos.voters.client import BlockingClient
+from trex_paxos.client import BlockingClient
 
 CROWD = 300
 SETTLE_S = 1.0

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.engine.work import DEADLINE_S, VOTERS, Commit, Layout
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 
 Program = Callable[[int, Layout, Connection], None]
 """A voter. It sends None when it is ready, and then answers each ``(method, arguments)``."""

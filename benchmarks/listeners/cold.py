@@ -19,6 +19,7 @@ from pathlib import Path
 import anyio
 
 from tests.listeners.replaying import Replaying
+from trex_paxos.client import Client, connect
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import open_listener
@@ -26,7 +27,6 @@ from trex_paxos.listeners.source.receiver import Sockets
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.voters.client import Client, connect
 
 WRITERS = 256
 DEADLINE_S = 600.0

@@ -29,8 +29,8 @@ from typing import Any
 from benchmarks.peers.systems import START_S, Etcd
 from benchmarks.processes import cpu_s, tree
 from trex_paxos import connect_blocking
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.access import Grant
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters import BlockingClient
 

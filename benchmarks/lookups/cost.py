@@ -20,7 +20,7 @@ from benchmarks.processes import START_S, cpu_s, resident_mib, tree
 from tests.agent.dns.asking import connected, framed, lookup, query, read_frame
 from tests.waiting import until
 from trex_paxos import connect_blocking
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 
 SIZES: Final = (3, 300)

@@ -23,7 +23,7 @@ from tests.command import trex
 from tests.e2e.docs.dns_site import proxy, served_by, web_server
 from tests.waiting import until
 from trex_paxos import connect, connect_blocking
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 
 HOSTS: Final = {f"web{number}": f"127.1.0.{number}" for number in range(1, 6)}

@@ -30,8 +30,8 @@ from benchmarks.peers.endpoint_tables import NO_STORE
 from benchmarks.peers.systems import BUILD, START_S, Etcd, System, Trex, within
 from benchmarks.peers.turns import SILENT_S_MAX, Load, LoadError, Row, send_signal, stopped
 from benchmarks.processes import cpu_s, memory_mib, tree
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.access import Grant
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.listeners.listener import SOCKET_FILE
 from trex_paxos.listeners.sql.unix_socket import query_socket
 

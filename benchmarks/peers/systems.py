@@ -16,8 +16,8 @@ import anyio
 
 from benchmarks.processes import tree
 from tests.releases import LAST, check_out, environment_of
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.wire.messages import Status
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters import open_driver
 

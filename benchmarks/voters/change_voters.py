@@ -29,10 +29,10 @@ from pathlib import Path
 
 import anyio
 
+from trex_paxos.client.change_voters import change_voters
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters import Driver, OutcomeUnknown, Unavailable, open_driver, read_cluster
-from trex_paxos.voters.client.change_voters import change_voters
 
 START_S = 60.0
 CHANGE_S = 120.0

@@ -38,8 +38,8 @@ from pathlib import Path
 from tests.linear.hosts import Hosts
 from tests.network import ip
 from trex_paxos import connect_blocking
+from trex_paxos.client.blocking import BlockingClient
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.voters.client.blocking import BlockingClient
 
 SITES = (1, 2, 3)
 ADDRESSES = {site: f"10.78.0.{site}" for site in SITES}

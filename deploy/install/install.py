@@ -52,7 +52,8 @@ IMPORT_ALL: Final = """
 import importlib, pkgutil
 import duckdb, uvloop  # imported only when they are first used
 duckdb.sql("SELECT 1").fetchall()
-for part in ("trex_paxos.voters", "trex_paxos.listeners", "trex_paxos.dashboard"):
+PARTS = 'client voters listeners agent dashboard cli health admin'.split()
+for part in (f"trex_paxos.{name}" for name in PARTS):
     for module in pkgutil.walk_packages(importlib.import_module(part).__path__, f"{part}."):
         importlib.import_module(module.name)
 """

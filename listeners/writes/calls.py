@@ -13,6 +13,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from trex_paxos.add_ons import load_add_on
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.listeners.http.app import SERVICE_PATH
 from trex_paxos.listeners.http.openapi import Operation
 from trex_paxos.listeners.http.watch import Watch
@@ -20,7 +21,6 @@ from trex_paxos.listeners.writes.once import OnceOnly
 from trex_paxos.listeners.writes.parameters import MethodCall, OnceHeaders
 from trex_paxos.listeners.writes.sender import WriteSender
 from trex_paxos.runtime.http.errors import JSON
-from trex_paxos.voters.driver.driver import Driver
 
 ADD_ON: Final = "service.listener.http_calls"
 

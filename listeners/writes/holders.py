@@ -15,6 +15,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
+from trex_paxos.client.leases import DRIFT, check_renewable
 from trex_paxos.core.metadata.commands import Command
 from trex_paxos.listeners.http.parameters import Level
 from trex_paxos.listeners.http.queries import BODY_S
@@ -27,7 +28,6 @@ from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.body import body_of
 from trex_paxos.runtime.http.errors import JSON, PLAIN, Failure, RefusedError, slot_headers
 from trex_paxos.runtime.http.read_access import ReadAccess
-from trex_paxos.voters.client.leases import DRIFT, check_renewable
 
 BODY_BYTES_MAX: Final = 128 << 10
 """Enough for the longest value or attributes, even if JSON escapes every character."""

@@ -17,6 +17,7 @@ from msgspec import Meta
 from starlette.requests import Request
 from starlette.responses import Response
 
+from trex_paxos.client.leases import RENEW_AT
 from trex_paxos.core.metadata.commands import (
     CLAIM_KINDS,
     CLAIM_NAME_BYTES_MAX,
@@ -35,7 +36,6 @@ from trex_paxos.listeners.writes.orders import Order, check_name
 from trex_paxos.listeners.writes.parameters import LeaseWrite
 from trex_paxos.runtime.http.auth import NO_PLACE, grant_in
 from trex_paxos.runtime.http.errors import JSON, RefusedError
-from trex_paxos.voters.client.leases import RENEW_AT
 
 BLOCK_S_MAX: Final = 30.0
 """The longest wait of one request for its turn, in seconds. Proxies end longer requests."""

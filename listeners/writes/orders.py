@@ -14,6 +14,9 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from trex_paxos.client import do, when
+from trex_paxos.client.marked import keeping_marks
+from trex_paxos.client.txnfile import FileError, read_txn, rows_of
 from trex_paxos.core.metadata.commands import (
     KEY_BYTES_MAX,
     NAME_BYTES_MAX,
@@ -52,9 +55,6 @@ from trex_paxos.listeners.writes.parameters import (
 )
 from trex_paxos.runtime.files import text_of
 from trex_paxos.runtime.http.errors import Failure, RefusedError
-from trex_paxos.voters import do, when
-from trex_paxos.voters.client.marked import keeping_marks
-from trex_paxos.voters.txnfile import FileError, read_txn, rows_of
 
 _STATUS: Final = {
     Reason.INVALID: 400,

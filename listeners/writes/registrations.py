@@ -1,7 +1,7 @@
 """The HTTP routes by which a server keeps itself registered as a member, and reports its health.
 
 The server runs its own check, so no request makes TRex run a command or fetch a URL. The writes are
-those of ``voters.client.holding.decisions``, so drains, takeovers and grace periods work as they do
+those of ``client.holding.decisions``, so drains, takeovers and grace periods work as they do
 for a member in Python.
 """
 
@@ -16,6 +16,10 @@ from msgspec.structs import replace
 from starlette.requests import Request
 from starlette.responses import Response
 
+from trex_paxos.client.holding import decisions
+from trex_paxos.client.holding.health import STOPPED, Health
+from trex_paxos.client.holding.options import SECONDS_MAX
+from trex_paxos.client.marked import check_room
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import Member, MemberJoin, MemberLeave, Txn, text_bytes
 from trex_paxos.core.metadata.members.conditions import condition_of
@@ -31,10 +35,6 @@ from trex_paxos.listeners.writes.holders import Holders, lease_in_use
 from trex_paxos.listeners.writes.orders import Order, check_name
 from trex_paxos.listeners.writes.parameters import LeaseWrite
 from trex_paxos.runtime.http.errors import JSON, RefusedError
-from trex_paxos.voters.client.holding import decisions
-from trex_paxos.voters.client.holding.health import STOPPED, Health
-from trex_paxos.voters.client.holding.options import SECONDS_MAX
-from trex_paxos.voters.client.marked import check_room
 
 ERROR_LENGTH_MAX: Final = 200
 """A longer error is cut, because rejecting the report would leave a failing member up."""
@@ -198,7 +198,7 @@ class RegistrationRoutes:
 
 def health_after(report: HealthReport, marks: Marks, now_ms: int) -> Health:
     """The health of a member with ``marks`` after ``report``, by the rules of
-    ``voters.client.holding.health``."""
+    ``client.holding.health``."""
     if report.status == "passing":
         return Health()
     if report.status == "stopped":

@@ -15,6 +15,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from trex_paxos.add_ons import AddOnModule, has_add_on
+from trex_paxos.client.driver.driver import Driver
+from trex_paxos.client.txnfile import TxnRow, txn_schema
 from trex_paxos.core.metadata.commands import CONFIG_VALUE_BYTES_MAX
 from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http.app import Answer, Writes
@@ -53,8 +55,6 @@ from trex_paxos.listeners.writes.writer import FolderWriter
 from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.body import body_of
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
-from trex_paxos.voters.driver.driver import Driver
-from trex_paxos.voters.txnfile import TxnRow, txn_schema
 
 if TYPE_CHECKING:
     from trex_paxos.node.http import routes as node_routes

@@ -13,6 +13,8 @@ from typing import Final
 import anyio
 import msgspec
 
+from trex_paxos.client.driver.driver import Driver, grant_held_by, submit_for
+from trex_paxos.client.holding.old_voters import check_voters
 from trex_paxos.core.access import Grant
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.metadata.awaited import awaited
@@ -45,8 +47,6 @@ from trex_paxos.listeners.writes.parameters import REQUEST_S
 from trex_paxos.listeners.writes.receipts import KEPT_S
 from trex_paxos.listeners.writes.rights import command_for, shared_prefixes
 from trex_paxos.runtime.http.errors import RefusedError
-from trex_paxos.voters.client.holding.old_voters import check_voters
-from trex_paxos.voters.driver.driver import Driver, grant_held_by, submit_for
 
 APPLIED_S: Final = 1.0
 """How long the answer to a write waits for the listener to apply the write, in seconds."""

@@ -8,12 +8,12 @@ from typing import Final
 
 import anyio
 
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.wire.messages import AskOther, SnapshotChunk, SnapshotRequest, Status
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.voters.driver.driver import Driver
 
 LOOK_AGAIN_S: Final = 0.05
 """Seconds between two checks of whether a voter has caught up."""

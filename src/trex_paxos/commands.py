@@ -73,7 +73,7 @@ def trex() -> None:
     """Run ``trex``: client, administration and demo."""
     if _reloads_at_hangup(sys.argv[1:]) and hasattr(signal, "SIGHUP"):
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])  # until it has its handler
-    _run("dashboard.cli.__main__")
+    _run("cli.__main__")
 
 
 def trex_voter() -> None:
@@ -88,4 +88,4 @@ def trex_listener() -> None:
 
 def trex_dash() -> None:
     """Run ``trex-dash``, the dashboard."""
-    _run("dashboard.tui.main")
+    _run("dashboard.main")

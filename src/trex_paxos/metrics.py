@@ -21,11 +21,11 @@ from msgspec.structs import replace
 from prometheus_client import REGISTRY, CollectorRegistry, Counter, Gauge
 from prometheus_client.multiprocess import mark_process_dead
 
+from trex_paxos.client.driver.failures import FAILURES
 from trex_paxos.core.monitoring.metrics import CLIENT, LISTENER, Metric
 from trex_paxos.core.monitoring.vitals import ListenerVitals
 from trex_paxos.listeners.listener import listeners_in_process, replica_of
 from trex_paxos.runtime.aio.forks import is_forking_helper
-from trex_paxos.voters.driver.failures import FAILURES
 
 UPDATE_S: Final = 1
 RECENT_S: Final = 60

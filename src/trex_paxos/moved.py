@@ -7,8 +7,10 @@ no old pickles pay nothing for this.
 """
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from importlib import import_module
 from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
 from types import ModuleType
 
 _REQUEST_ERRORS = (
@@ -39,7 +41,7 @@ _MOVED: dict[str, dict[str, str]] = {
     "listeners.store": {"listeners.store.file": "StoreError"},
     "service.marks": {"service.definition.marks": "ServiceError"},
     "testing.determinism": {"service.testing.determinism": "NotDeterministic"},
-    "voters.client.api": {"voters.client.base": "Rows"},
+    "voters.client.api": {"client.base": "Rows"},
     "voters.client.partitions": {},
     "voters.client.partitions.partition": {
         "partitions.client.partition": "BlockingPartition Partition"
@@ -48,16 +50,16 @@ _MOVED: dict[str, dict[str, str]] = {
     "voters.client.partitions.worker": {"partitions.client.worker": "Worker"},
     "voters.driver": {
         "core.request_errors": _REQUEST_ERRORS,
-        "voters.driver.driver": "Driver",
-        "voters.driver.pipeline": "Ticket",
+        "client.driver.driver": "Driver",
+        "client.driver.pipeline": "Ticket",
     },
     "voters.driver.errors": {"core.request_errors": _REQUEST_ERRORS},
     "voters.errors": {"core.request_errors": _REQUEST_ERRORS},
     "voters.journal": {"voters.storage.segments": "JournalError"},
-    "voters.keeper": {"voters.client.leases": "HeldLease"},
-    "voters.locks": {"voters.client.locks": "HeldClaim TokenGuard"},
+    "voters.keeper": {"client.leases": "HeldLease"},
+    "voters.locks": {"client.locks": "HeldClaim TokenGuard"},
     "voters.server": {"voters.server.voter": "Voter"},
-    "voters.states": {"voters.driver.connection_state": "ConnectionState"},
+    "voters.states": {"client.driver.connection_state": "ConnectionState"},
 }
 """For each earlier module, the present modules of its names. All are relative to ``trex_paxos``.
 The names are those of public classes, and of what their pickles refer to.
@@ -66,15 +68,40 @@ If the earlier module still exists, its ``__getattr__`` must be :func:`moved_fro
 :class:`GoneModules` makes it, and so a package that is gone needs an entry too.
 """
 _PREFIX = "trex_paxos."
+_RENAMED = {
+    "voters.client": "client",
+    "voters.driver": "client.driver",
+}
+"""The present names of the packages that had another name in 0.14.0."""
+
+
+def _renamed(module: str) -> str | None:
+    """The present module that was called ``module`` in 0.14.0, if there is one."""
+    for old, new in _RENAMED.items():
+        if f"{module}.".startswith(f"{_PREFIX}{old}."):
+            present = module.replace(old, new, 1)
+            with suppress(ModuleNotFoundError):
+                return present if find_spec(present) else None
+    return None
+
+
+def stored_name(module: str) -> str:
+    """The name that the present ``module`` had in 0.14.0."""
+    for old, new in reversed(_RENAMED.items()):
+        if f"{module}.".startswith(f"{_PREFIX}{new}."):
+            return module.replace(new, old, 1)
+    return module
 
 
 def moved_from(module: str) -> Callable[[str], object]:
     """Return a ``__getattr__`` for ``module`` that finds the names that have moved out of it."""
 
     def find(name: str) -> object:
-        for home, names in _MOVED[module.removeprefix(_PREFIX)].items():
+        for home, names in _MOVED.get(module.removeprefix(_PREFIX), {}).items():
             if name in names.split():
                 return getattr(import_module(_PREFIX + home), name)
+        if not name.startswith("__") and (present := _renamed(module)):
+            return getattr(import_module(present), name)
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
 
     return find
@@ -88,7 +115,9 @@ class GoneModules:
         self, name: str, _path: Sequence[str] | None = None, _target: ModuleType | None = None
     ) -> ModuleSpec | None:
         """The spec of the earlier module ``name``, or None if there was no such module."""
-        if not name.startswith(_PREFIX) or name.removeprefix(_PREFIX) not in _MOVED:
+        if not name.startswith(_PREFIX):
+            return None
+        if name.removeprefix(_PREFIX) not in _MOVED and not _renamed(name):
             return None
         return ModuleSpec(name, self, origin=__file__, is_package=True)  # type: ignore[arg-type]
 

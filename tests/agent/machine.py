@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.command import Ran
 from tests.waiting import SOON_S, until
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 
 
 def request(port, path, method="GET", link=None, **options):

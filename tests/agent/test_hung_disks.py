@@ -13,12 +13,12 @@ from trex_paxos.agent.following import Problems
 from trex_paxos.agent.life import Agent
 from trex_paxos.agent.members import Members
 from trex_paxos.agent.reading import read_settings
+from trex_paxos.agent.render import target as target_module
+from trex_paxos.agent.render.options import FileOptions, RenderError
+from trex_paxos.agent.render.target import TargetFile
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.monitoring.problems import LOOK_MS, Undone
 from trex_paxos.core.stream.listener_faults import Fault
-from trex_paxos.render import target as target_module
-from trex_paxos.render.options import FileOptions, RenderError
-from trex_paxos.render.target import TargetFile
 from trex_paxos.runtime.aio.disk_calls import stalled_paths
 
 

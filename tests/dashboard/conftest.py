@@ -9,7 +9,7 @@ import asyncio
 import pytest
 from textual.pilot import Pilot
 
-from trex_paxos.dashboard.cli.commands import cluster
+from trex_paxos.cli.commands import cluster
 
 PASSES_MAX = 1000
 PASS_S = 0.005

@@ -14,12 +14,12 @@ import anyio
 from tests.dashboard.record import START_S, Stage, lagging
 from tests.dashboard.tui.services import SICK, dashboard, services
 from trex_paxos import connect, read_cluster
+from trex_paxos.dashboard.app import DashApp
+from trex_paxos.dashboard.feed import open_feed
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.dashboard.tui.app import DashApp
-from trex_paxos.dashboard.tui.feed import open_feed
-from trex_paxos.dashboard.tui.recording import Recording
-from trex_paxos.dashboard.tui.replay import open_replay
-from trex_paxos.dashboard.tui.state.judgement import verdict
+from trex_paxos.dashboard.recording import Recording
+from trex_paxos.dashboard.replay import open_replay
+from trex_paxos.dashboard.state.judgement import verdict
 
 HERE = Path(__file__).parent
 PLACE = HERE.parent.parent / "docs" / "screenshots"

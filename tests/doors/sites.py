@@ -24,6 +24,7 @@ from tests.etcd.here import endpoint_of
 from tests.listeners.web import Web, listening
 from tests.outside import Made, authority, rule_for
 from tests.waiting import until_async
+from trex_paxos.admin.authority import read_authority
 from trex_paxos.core.access import Grant
 from trex_paxos.core.access.outside import RULE_PREFIX, Rule, rule_keys_in, rule_text
 from trex_paxos.core.credentials import AUTHORITY_FILE, NODE_FILES, OwnFiles
@@ -36,7 +37,6 @@ from trex_paxos.core.wire.messages import (
     Refusal,
     StatusRequest,
 )
-from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.etcd.endpoint import EndpointOptions, open_endpoint
 from trex_paxos.etcd.guard import admitting
 from trex_paxos.etcd.wire.port import serving

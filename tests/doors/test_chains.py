@@ -12,12 +12,12 @@ from tests.doors.sites import PATIENT_S, open_site
 from tests.outside import DAY_S, authority
 from tests.waiting import until_async
 from trex_paxos import connect
+from trex_paxos.client.driver import driver, renewal
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime import credentials
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http import credentials as port_credentials
 from trex_paxos.runtime.net import gate
-from trex_paxos.voters.driver import driver, renewal
 
 HOUR_S = 3600
 

@@ -8,10 +8,10 @@ import pytest
 from cryptography import x509
 
 from tests.outside import authority, rule_for
+from trex_paxos.admin.cluster_init import init_cluster
 from trex_paxos.core.access.outside import SHUT_OUT_PREFIX, OutsideRules, RuleKeys, rule_text
 from trex_paxos.core.access.outside_certificates import certificates_of
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.dashboard.admin.cluster_init import init_cluster
 from trex_paxos.runtime import credentials
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.certificates import Ceiling

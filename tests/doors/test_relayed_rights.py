@@ -8,6 +8,7 @@ import pytest
 from tests.outside import authority
 from tests.voters.cut_clients import SOON_S, close_client_port, trio  # noqa: F401
 from tests.waiting import until_async
+from trex_paxos.client.driver.connection import _LinkLost
 from trex_paxos.core.access import REVOKED_KEY, ROLES, Grant
 from trex_paxos.core.access.outside import RULE_PREFIX, SHUT_OUT_PREFIX, rule_text
 from trex_paxos.core.cluster import ConfigError
@@ -16,7 +17,6 @@ from trex_paxos.core.wire import messages as m
 from trex_paxos.listeners.source.catchup import why_not_ask
 from trex_paxos.runtime.net.inner_tls import InnerTls
 from trex_paxos.voters import Unauthorized, connect
-from trex_paxos.voters.driver.connection import _LinkLost
 from trex_paxos.voters.net.clients import ClientConnection
 
 WEB_1 = "web-1.web.example.com"

@@ -12,6 +12,8 @@ from tests.doors.sites import HOST, PATIENT_S, context_of, open_site
 from tests.listeners.web import Web, listening
 from tests.outside import authority, trust_everywhere
 from tests.stream_server import StreamServer
+from trex_paxos.client.driver.connection import _link_at, _LinkLost
+from trex_paxos.client.watch.addresses import PortDialer, addresses_of
 from trex_paxos.core.access import Grant, uri_of
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.credentials import Credentials, other_end
@@ -19,9 +21,7 @@ from trex_paxos.runtime.http.binding import Site
 from trex_paxos.runtime.http.monitor import STATUS
 from trex_paxos.runtime.net.catchup_client import connect_checked
 from trex_paxos.voters.archive.monitoring import Monitoring
-from trex_paxos.voters.client.watch.addresses import PortDialer, addresses_of
 from trex_paxos.voters.config import VoterPaths
-from trex_paxos.voters.driver.connection import _link_at, _LinkLost
 
 SYSTEM = authority("system")
 ID = bytes(16)

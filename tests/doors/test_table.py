@@ -17,6 +17,8 @@ from tests.outside import CLIENTS, authority, new_key, rule_for
 from tests.stream_server import StreamServer
 from tests.waiting import until_async
 from trex_paxos import connect, open_listener
+from trex_paxos.client.driver.connection import ask_voter
+from trex_paxos.client.watch.addresses import PortAddress, PortDialer
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text, uri_of
 from trex_paxos.core.access.outside import SHUT_OUT_PREFIX
 from trex_paxos.core.cluster import ConfigError
@@ -33,8 +35,6 @@ from trex_paxos.listeners.source.upstream import Upstream
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.testing.cluster import open_cluster
-from trex_paxos.voters.client.watch.addresses import PortAddress, PortDialer
-from trex_paxos.voters.driver.connection import ask_voter
 
 WEB, WEB_1 = "*.web.example.com", "web-1.web.example.com"
 SPIFFE_1 = "spiffe://example.com/web/web-1"

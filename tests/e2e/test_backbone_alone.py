@@ -18,8 +18,8 @@ from tests.e2e.terminal import Terminal
 from tests.readme import blocks, follow_the_ring
 from tests.waiting import until
 from trex_paxos.add_ons import FEATURES
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.access import Grant
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 
 SOON_S = 240.0
@@ -97,11 +97,11 @@ TOOLS_WITHOUT_A_SERVICE = """
 import asyncio, sys, tempfile
 from pathlib import Path
 from typer.main import get_command
-from trex_paxos.dashboard.cli.__main__ import app
-from trex_paxos.dashboard.tui.app import DashApp
-from trex_paxos.dashboard.tui.replay import open_replay
+from trex_paxos.cli.__main__ import app
+from trex_paxos.dashboard.app import DashApp
+from trex_paxos.dashboard.replay import open_replay
 from trex_paxos.testing import open_cluster_blocking
-import trex_paxos.dashboard.dev.run, trex_paxos.dashboard.tui.main
+import trex_paxos.cli.dev.run, trex_paxos.dashboard.main
 
 async def show_the_service_tab(folder):
     dash = DashApp(lambda: open_replay(Path(sys.argv[1]), directory=folder, speed=0, at_ms=5000))

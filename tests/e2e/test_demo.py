@@ -12,7 +12,7 @@ import pytest
 
 from tests.command import TREX, trex
 from tests.e2e.harness import MARK, Child, marked_processes, wait_until_gone
-from trex_paxos.dashboard.demo.scenario import _way
+from trex_paxos.cli.demo.scenario import _way
 from trex_paxos.listeners.reads import ListenerStatus
 
 ROOT = Path(__file__).parents[2]
@@ -93,7 +93,7 @@ def test_nothing_is_left_running_when_the_demo_is_killed(start_demo):
     assert sum("voters run" in command for command in running.values()) >= 4
     assert any("voters.archive" in command for command in running.values())
     assert any("listeners run" in command for command in running.values())
-    assert any("trex_paxos.dashboard.demo.member" in command for command in running.values())
+    assert any("trex_paxos.cli.demo.member" in command for command in running.values())
     assert sum("trex_paxos.node.demo.node" in command for command in running.values()) == 3
     demo.kill()
     left = wait_until_gone(list(running), 10)

@@ -20,10 +20,10 @@ from tests.command import TREX, trex
 from tests.e2e.harness import MARK, Child, marked_processes, wait_until_gone
 from tests.readme import README, run_block
 from trex_paxos import connect_blocking
+from trex_paxos.admin.ports import PortBlock
+from trex_paxos.cli.dev.folder import DRAFT_FILE, MARK_FILE, kept_folder
+from trex_paxos.cli.dev.run import DevCluster
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.dashboard.dev.folder import DRAFT_FILE, MARK_FILE, kept_folder
-from trex_paxos.dashboard.dev.run import DevCluster
 
 pytestmark = pytest.mark.e2e
 SOON_S = 120.0

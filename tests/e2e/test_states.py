@@ -5,8 +5,8 @@ from __future__ import annotations
 import anyio
 
 from tests.e2e.harness import LocalCluster
+from trex_paxos.client.driver import driver as driver_module
 from trex_paxos.voters import ConnectionState, connect
-from trex_paxos.voters.driver import driver as driver_module
 
 CONNECTED, SUSPENDED, LOST = ConnectionState
 SOON_S = 60.0

@@ -20,7 +20,7 @@ import pytest
 from tests.linear.checker import NotLinearizable, Register, judge
 from tests.linear.history import History
 from tests.waiting import SOON_S, until
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child
 from trex_paxos.engine import FileStorage, format_storage
 

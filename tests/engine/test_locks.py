@@ -13,7 +13,7 @@ import pytest
 
 from tests.engine.test_guide import EXAMPLES, snippet
 from tests.waiting import SOON_S
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.engine import FileStorage, format_storage
 
 VOTERS = (1, 2, 3)

@@ -20,9 +20,9 @@ from tests.core.engine.group import replayed
 from tests.engine.test_guide import GUIDE, snippet
 from tests.readme import blocks
 from tests.waiting import SOON_S, until
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.engine.records import read_records
 from trex_paxos.core.snapshot import decode_snapshot
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.engine import FileStorage, file_format, format_storage
 
 pytestmark = pytest.mark.e2e

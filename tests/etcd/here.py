@@ -16,6 +16,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 from trex_paxos import open_listener
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.access import Grant
 from trex_paxos.etcd.endpoint import EndpointOptions, EtcdEndpoint, open_endpoint
 from trex_paxos.etcd.rpc import Proto, RpcCaller
@@ -23,7 +24,6 @@ from trex_paxos.etcd.wire.messages import METHODS, RpcMethod
 from trex_paxos.etcd.wire.port import serving
 from trex_paxos.listeners.options import DEFAULT_OPTIONS, ListenerOptions
 from trex_paxos.testing.cluster import InProcessCluster, open_cluster
-from trex_paxos.voters.driver.driver import Driver
 
 URL = "http://127.0.0.1:2379"
 """What direct callers pretend to have addressed. Nothing connects to it."""

@@ -22,7 +22,7 @@ import grpc
 from google.protobuf.json_format import MessageToDict, ParseDict
 
 from tests.etcd.here import PATIENT_S, method_named
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 
 Json = dict[str, Any]
 KEYS = (b"\0", b"a", b"a\xff", b"ab", b"b", b"ring", b"u", "é".encode(), b"\xc3\xff", b"\xff")

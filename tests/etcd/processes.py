@@ -12,7 +12,7 @@ import httpx
 import pytest
 
 from tests.waiting import until
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 
 SOON_S = 60.0

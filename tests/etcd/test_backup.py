@@ -11,6 +11,7 @@ import pytest
 from tests.etcd.here import PATIENT_S, endpoint_of, open_here
 from tests.etcd.lagging import paused, refusal
 from tests.etcd.watch.test_watch_clients import made
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.calls import split_state
 from trex_paxos.core.seed import decode_seed
@@ -19,7 +20,6 @@ from trex_paxos.etcd.rpc import Code
 from trex_paxos.service import command
 from trex_paxos.testing.cluster import open_cluster
 from trex_paxos.voters.archive.downloads import Downloads
-from trex_paxos.voters.driver.driver import open_driver
 
 pytestmark = pytest.mark.compatibility
 

@@ -13,16 +13,16 @@ import typer
 from tests.etcd.here import PATIENT_S, URL, endpoint_of, open_here
 from tests.etcd.test_leases import error_of
 from tests.waiting import until_async
+from trex_paxos.cli.__main__ import app
+from trex_paxos.client.driver import dispatcher
 from trex_paxos.core.monitoring.vitals import STALL_MS, EtcdState
 from trex_paxos.core.wire.messages import Waits
-from trex_paxos.dashboard.cli.__main__ import app
 from trex_paxos.etcd.api import probes
 from trex_paxos.etcd.rpc import Code
 from trex_paxos.etcd.store import keyspace
 from trex_paxos.etcd.wire.messages import METHODS, Unserved
 from trex_paxos.listeners.writes.writer import FolderWriter
 from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.voters.driver import dispatcher
 from trex_paxos.voters.server.stalls import StallWatch
 
 

@@ -20,10 +20,10 @@ from tests.etcd.here import endpoint_of, open_here
 from tests.etcd.processes import SOON_S
 from tests.waiting import until
 from trex_paxos import connect_blocking
+from trex_paxos.admin.authority import read_authority
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.dashboard.admin.authority import read_authority
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.etcd.guard import admitting
 from trex_paxos.etcd.rpc import Code, RpcError

@@ -13,11 +13,11 @@ from tests.etcd.here import PATIENT_S, Here, endpoint_of, open_here
 from tests.etcd.lagging import late_outcome, paused, refusal
 from tests.service.testing.test_services import Dice
 from tests.testing.test_cluster import Tally
+from trex_paxos.admin.authority import read_authority
 from trex_paxos.core import request_errors as errors
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata import commands
 from trex_paxos.core.metadata.kv.commands import KvGrant, KvRevoke
-from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.etcd.rpc import RpcCaller
 from trex_paxos.etcd.store import history, ranges, slices
 from trex_paxos.etcd.store.keyspace import error_of

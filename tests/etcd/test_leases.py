@@ -7,13 +7,13 @@ import asyncio
 import pytest
 
 from tests.etcd.here import PATIENT_S, endpoint_of, open_here
+from trex_paxos.client.driver import driver as drivers
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.kv.commands import TTL_S_MAX
 from trex_paxos.core.request_errors import NoQuorum, Rejected
 from trex_paxos.etcd.api import leases
 from trex_paxos.etcd.rpc import Code, RpcError
 from trex_paxos.etcd.store.keyspace import Keyspace
-from trex_paxos.voters.driver import driver as drivers
 
 LONG_S = 600
 

@@ -11,9 +11,9 @@ import pytest
 from tests.core.stream.reports import report
 from tests.etcd.processes import client
 from tests.waiting import until
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.access import Grant
 from trex_paxos.core.wire.messages import ListenerDigest, ListenerSeen
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.etcd import place
 from trex_paxos.etcd.api import members

@@ -10,15 +10,15 @@ import pytest
 
 from tests.etcd.here import PATIENT_S, URL, endpoint_of, open_here
 from tests.etcd.lagging import refusal
+from trex_paxos.admin.authority import read_authority
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.access import Grant
-from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.etcd.api import gate
 from trex_paxos.etcd.rpc import Code, RpcCaller, RpcError
 from trex_paxos.etcd.store.readable import is_hidden, readable_by
 from trex_paxos.etcd.watch import batches, streams
 from trex_paxos.etcd.wire.messages import METHODS, PROBES, Unserved
 from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.voters.driver.driver import open_driver
 
 APP = Grant("app", "writer", ("app/",), ("pub/", "ä"))
 LOOK = Grant("look", "reader", (), ("app/", "pub/", "ä"))

@@ -13,9 +13,9 @@ import anyio.lowlevel
 
 from tests.linear.machines import Machines
 from tests.linear.nemesis import WAIT_S, Field, Harm
+from trex_paxos.client.change_voters import change_voters
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.core.wire.messages import Era, Eras
-from trex_paxos.voters.client.change_voters import change_voters
 
 
 async def grow(f: Field) -> None:

@@ -33,12 +33,12 @@ from tests.linear.nemesis import WAIT_S, Field, Harm
 from tests.linear.promises import Broken
 from tests.linear.workload import Load
 from trex_paxos import open_listener
+from trex_paxos.admin.ports import PortBlock
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.access import Grant
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.etcd.wire import messages
 from trex_paxos.listeners.changes import SlotChanges
-from trex_paxos.voters.driver.driver import open_driver
 
 NAMES = ("one", "two", "three")
 CLIENTS, WATCHERS = 9, 6

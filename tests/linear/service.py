@@ -22,9 +22,9 @@ from tests.linear.machines import Machines
 from tests.linear.nemesis import Field, Harm
 from tests.linear.workload import DEADLINE_S, RESOLVE_S, Load
 from trex_paxos import connect_service, open_replica
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, Unavailable
 from trex_paxos.listeners import DeadlineError
-from trex_paxos.voters.driver.driver import open_driver
 
 SERVICE = "tests.linear.journals:Journals"
 DEADLINES_S = (DEADLINE_S, DEADLINE_S, RESOLVE_S, RESOLVE_S)

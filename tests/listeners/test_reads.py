@@ -13,6 +13,7 @@ import pytest
 from tests.command import Ran
 from tests.e2e.harness import config_of
 from tests.stream_server import StreamServer
+from trex_paxos.client import connect
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import (
     BlockingListener,
@@ -23,7 +24,6 @@ from trex_paxos.listeners import (
     open_listener,
 )
 from trex_paxos.listeners.sql.unix_socket import Request, query_socket_async
-from trex_paxos.voters.client import connect
 
 DEADLINE_S = 60
 VALUE = "SELECT value FROM config"

@@ -6,10 +6,10 @@ import anyio
 import pytest
 
 from tests.e2e.harness import config_of
+from trex_paxos.client import connect
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
-from trex_paxos.voters.client import connect
 
 DEADLINE_S = 60
 

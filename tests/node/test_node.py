@@ -6,13 +6,13 @@ import anyio
 import pytest
 
 from tests.node.stores import KEYS, SOON_S, open_stores
+from trex_paxos.client.plans import may_stop
 from trex_paxos.core.metadata.nodes.view import holder_key
 from trex_paxos.core.metadata.plans import failure_key
 from trex_paxos.node import NotAcknowledged, NotCurrent
 from trex_paxos.node.lease import NodeLease
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Behind, Fenced, Rejected
-from trex_paxos.voters.client.plans import may_stop
 
 pytestmark = pytest.mark.anyio
 

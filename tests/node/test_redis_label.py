@@ -12,7 +12,7 @@ from tests.e2e.harness import Child, LocalCluster
 from tests.readme import blocks
 from tests.waiting import SOON_S, until
 from trex_paxos import connect_blocking, open_node_blocking
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 
 pytestmark = [
     pytest.mark.e2e,

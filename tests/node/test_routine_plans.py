@@ -16,11 +16,11 @@ from tests.command import Ran
 from tests.node.labels import in_memory_label
 from tests.node.rings import KEYS, SOON_S, AsyncForm, Disk, error_of, in_thread, soon
 from trex_paxos import connect
+from trex_paxos.client.plans.view import look_at_ring
 from trex_paxos.core.metadata.nodes import restoring, steps
 from trex_paxos.core.metadata.plans import progress_key
 from trex_paxos.node import open_node, work
 from trex_paxos.voters import Rejected
-from trex_paxos.voters.client.plans.view import look_at_ring
 
 one_form = pytest.mark.parametrize("form", ["blocking"])
 

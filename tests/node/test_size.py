@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from tests.node.rings import SOON_S, TTL_MS, opened, soon
+from trex_paxos.client.driver.connection import _Link
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.core.metadata.queries import KeptRing
@@ -17,7 +18,6 @@ from trex_paxos.core.wire.messages import Status, StatusRequest
 from trex_paxos.listeners.following.rings import UsedRings
 from trex_paxos.listeners.listener import DeadlineError, replica_of
 from trex_paxos.listeners.reports import Reports
-from trex_paxos.voters.driver.connection import _Link
 
 
 @pytest.fixture

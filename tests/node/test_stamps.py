@@ -10,10 +10,10 @@ import pytest
 
 from tests.command import Ran
 from tests.node.rings import KEY, KEYS, REFUSED_S, TTL_MS, answers, error_of, ids, soon
+from trex_paxos.client import leases
 from trex_paxos.node import NotAcknowledged, NotCurrent
 from trex_paxos.node import lease as node_lease
 from trex_paxos.voters import Driver
-from trex_paxos.voters.client import leases
 
 MANY = [str(number) for number in range(1000)]
 

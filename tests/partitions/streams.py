@@ -20,7 +20,7 @@ from redis import Redis
 from tests.e2e.harness import Child
 from tests.partitions import stream_worker
 from tests.waiting import SOON_S, until
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 
 PARTITIONS = [str(number) for number in range(64)]
 TTL_MS = 3000

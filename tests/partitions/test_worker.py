@@ -13,14 +13,14 @@ import pytest
 
 from tests.partitions.crew import Crew, info_when
 from tests.waiting import until_async
+from trex_paxos.client import crowd_waits
+from trex_paxos.client.base import keeper_of
 from trex_paxos.core.metadata.partitions import layout
 from trex_paxos.partitions.client import owning, runs, worker
 from trex_paxos.partitions.client.partition import Partition
 from trex_paxos.partitions.core import failures
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Behind, Fenced, Rejected, connect, do
-from trex_paxos.voters.client import crowd_waits
-from trex_paxos.voters.client.base import keeper_of
 
 pytestmark = pytest.mark.anyio
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from tests.releases import ROOT
 
 LIST = Path(__file__).with_suffix(".list")
-FOLDERS = ("src/trex_paxos", "trex_core", "voters", "listeners", "dashboard")
+FOLDERS = ("add_ons", "src/trex_paxos", "trex_core", "voters", "listeners", "dashboard")
 PREFIXED = {
     "Expiry": ("certificate.ends", "certificate.invalid"),
     "FolderWriter": ("credentials.read", "credentials.refused", "credentials.missing"),

@@ -7,15 +7,15 @@ from pathlib import Path
 import pytest
 
 from tests.waiting import SOON_S
-from trex_paxos.render import commands
-from trex_paxos.render.commands import (
+from trex_paxos.agent.render import commands
+from trex_paxos.agent.render.commands import (
     CUT_OFF,
     END_BYTES,
     LOGGED_BYTES_MAX,
     OUTPUT_ENDS,
     run_command,
 )
-from trex_paxos.render.options import FileOptions, RenderError, as_keys
+from trex_paxos.agent.render.options import FileOptions, RenderError, as_keys
 
 
 async def test_the_log_gets_all_output_and_the_error_its_end(capfd):
@@ -57,7 +57,7 @@ async def test_output_is_logged_again_after_the_log_was_blocked(capfd, monkeypat
 
 RUN = """
 import anyio, pathlib, sys
-from trex_paxos.render.commands import FileOptions, run_command
+from trex_paxos.agent.render.commands import FileOptions, run_command
 here = pathlib.Path()
 anyio.run(run_command, FileOptions(here, here, then=sys.argv[1]), "then", here)
 """

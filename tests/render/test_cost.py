@@ -4,10 +4,10 @@ import pytest
 
 from tests.render.test_template import facts, for_each, member
 from tests.work import Work
+from trex_paxos.agent.render import output
+from trex_paxos.agent.render.options import RenderError
+from trex_paxos.agent.render.template import FileTemplate
 from trex_paxos.core.metadata.commands import Change
-from trex_paxos.render import output
-from trex_paxos.render.options import RenderError
-from trex_paxos.render.template import FileTemplate
 
 LOOP = "{% for m in serving('web') %}LINE\n{% endfor %}"
 

@@ -11,13 +11,13 @@ from tests.command import Ran
 from tests.render.test_restored_rings import stopped
 from tests.render.test_template import facts, member
 from tests.waiting import until_async
+from trex_paxos.agent.render import renderer
+from trex_paxos.agent.render.options import FileOptions
+from trex_paxos.agent.render.target import TargetFile
+from trex_paxos.agent.render.template import FileTemplate
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.members.marks import Cause, Marks, with_marks
 from trex_paxos.core.stream.listener_faults import Fault
-from trex_paxos.render import renderer
-from trex_paxos.render.options import FileOptions
-from trex_paxos.render.target import TargetFile
-from trex_paxos.render.template import FileTemplate
 from trex_paxos.runtime import durable
 
 WEB = "[{% for m in serving('web') if m.zone == 'a' %}{{ m.id }}{{ m.address[:0] }}{% endfor %}]"

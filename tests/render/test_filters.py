@@ -7,8 +7,8 @@ from jinja2.filters import FILTERS
 from jinja2.sandbox import SandboxedEnvironment
 
 from tests.render.test_template import facts, for_each, member, tagged
-from trex_paxos.render.options import RenderError
-from trex_paxos.render.template import FileTemplate
+from trex_paxos.agent.render.options import RenderError
+from trex_paxos.agent.render.template import FileTemplate
 
 WAYS = [
     "x | F",

@@ -5,8 +5,8 @@ from jinja2.sandbox import SandboxedEnvironment
 
 from tests.render.test_filters import text
 from tests.render.test_template import facts, for_each, member, tagged
+from trex_paxos.agent.render.template import FileTemplate
 from trex_paxos.core.metadata.commands import Change
-from trex_paxos.render.template import FileTemplate
 
 with_and_without_tracing = pytest.mark.parametrize("start", ["", "{% set traces = 'bool' %}"])
 

@@ -14,17 +14,17 @@ from tests.command import TREX, Ran, trex
 from tests.render.test_template import member
 from tests.voters.client.watch.ports import Ports
 from tests.waiting import until, until_async
+from trex_paxos.agent.render import kept_file, renderer, sources
+from trex_paxos.agent.render.options import FileOptions, RenderError
+from trex_paxos.agent.render.target import TargetFile
+from trex_paxos.agent.render.template import FileTemplate
+from trex_paxos.client.watch.addresses import addresses_of
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import Change, LeaseExpire, encode_command
 from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.listeners.listener import replica_of
-from trex_paxos.render import kept_file, renderer, sources
-from trex_paxos.render.options import FileOptions, RenderError
-from trex_paxos.render.target import TargetFile
-from trex_paxos.render.template import FileTemplate
 from trex_paxos.runtime.logs import event_of
 from trex_paxos.testing import open_cluster
-from trex_paxos.voters.client.watch.addresses import addresses_of
 
 SERVERS = "{{ serving('web') | join(' ', 'address') }}"
 

@@ -13,9 +13,9 @@ import pytest
 from tests.command import Ran
 from tests.render.test_target import opened, switch
 from tests.render.test_template import member
-from trex_paxos.render import target as target_module
-from trex_paxos.render.options import FileOptions
-from trex_paxos.render.target import TargetFile
+from trex_paxos.agent.render import target as target_module
+from trex_paxos.agent.render.options import FileOptions
+from trex_paxos.agent.render.target import TargetFile
 
 ATTRIBUTES = {"text": '\n#\nListen 1\r"}\\'}
 RINGS = {"web": [member("web/1", attributes=ATTRIBUTES)]}

@@ -10,11 +10,11 @@ import anyio
 
 from tests.render.test_template import facts
 from tests.waiting import SOON_S, until_async
+from trex_paxos.agent.render import renderer
+from trex_paxos.agent.render.options import FileOptions
+from trex_paxos.agent.render.target import TargetFile
+from trex_paxos.agent.render.template import FileTemplate
 from trex_paxos.core.metadata.commands import Change
-from trex_paxos.render import renderer
-from trex_paxos.render.options import FileOptions
-from trex_paxos.render.target import TargetFile
-from trex_paxos.render.template import FileTemplate
 
 
 @asynccontextmanager

@@ -6,13 +6,13 @@ from pathlib import Path
 import pytest
 
 from tests.render.test_template import facts, for_each, member
+from trex_paxos.agent.render.options import FileOptions, IdleRingError, RestoredRingsError
+from trex_paxos.agent.render.renderer import Renderer
+from trex_paxos.agent.render.target import TargetFile
+from trex_paxos.agent.render.template import FileTemplate
 from trex_paxos.core.metadata.members.marks import Marks, with_marks
 from trex_paxos.core.metadata.members.restoring import MISSED_MS
 from trex_paxos.core.stream.listener_faults import Fault
-from trex_paxos.render.options import FileOptions, IdleRingError, RestoredRingsError
-from trex_paxos.render.renderer import Renderer
-from trex_paxos.render.target import TargetFile
-from trex_paxos.render.template import FileTemplate
 
 SOURCE = "{{ config.color }} {{ (serving() + serving('web')) | join(' ', 'id') }}"
 OLD = "red a web/1"

@@ -12,11 +12,11 @@ import pytest
 
 from tests.render.test_renderer import holds, rendering
 from tests.waiting import until_async
-from trex_paxos.render import commands, renderer
-from trex_paxos.render import target as target_module
-from trex_paxos.render.options import FileOptions, RenderError
-from trex_paxos.render.renderer import why_unwritten
-from trex_paxos.render.target import TargetFile
+from trex_paxos.agent.render import commands, renderer
+from trex_paxos.agent.render import target as target_module
+from trex_paxos.agent.render.options import FileOptions, RenderError
+from trex_paxos.agent.render.renderer import why_unwritten
+from trex_paxos.agent.render.target import TargetFile
 from trex_paxos.runtime import durable
 
 

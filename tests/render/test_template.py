@@ -9,12 +9,12 @@ import pytest
 from jinja2.filters import FILTERS
 
 from tests.command import ROOT
+from trex_paxos.agent.render import members as members_module
+from trex_paxos.agent.render.options import RenderError
+from trex_paxos.agent.render.template import Facts, FileTemplate
 from trex_paxos.core.metadata.commands import Change, Member, entry_of
 from trex_paxos.core.metadata.members.marks import Marks, with_marks
 from trex_paxos.core.metadata.rings.specs import RingSpec, RingSpecs
-from trex_paxos.render import members as members_module
-from trex_paxos.render.options import RenderError
-from trex_paxos.render.template import Facts, FileTemplate
 
 
 def member(name="web/1", address="10.0.0.1:80", zone="a", state="up", attributes=None):

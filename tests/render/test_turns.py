@@ -9,10 +9,10 @@ import pytest
 
 from tests.render.test_template import facts
 from tests.waiting import SOON_S, until_async
+from trex_paxos.agent.render import renderer, target
+from trex_paxos.agent.render.options import FileOptions, RenderError
+from trex_paxos.agent.render.template import FileTemplate
 from trex_paxos.core.metadata.commands import Change
-from trex_paxos.render import renderer, target
-from trex_paxos.render.options import FileOptions, RenderError
-from trex_paxos.render.template import FileTemplate
 
 PAUSE_S = 3600
 

@@ -10,14 +10,14 @@ from msgspec.structs import replace
 
 from tests.render.test_template import facts, for_each, member
 from tests.waiting import SOON_S, until_async
+from trex_paxos.agent.render import renderer
+from trex_paxos.agent.render.options import FileOptions, IdleRingError, RenderError
+from trex_paxos.agent.render.target import TargetFile
+from trex_paxos.agent.render.template import FileTemplate
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.members.marks import Marks, with_marks
 from trex_paxos.core.monitoring.problems import Undone
 from trex_paxos.core.stream.listener_faults import Fault
-from trex_paxos.render import renderer
-from trex_paxos.render.options import FileOptions, IdleRingError, RenderError
-from trex_paxos.render.target import TargetFile
-from trex_paxos.render.template import FileTemplate
 
 STALE = Undone(Fault.STALE_FILE, "f")
 CHANGE = [Change("config", "color", None, None)]

@@ -8,8 +8,8 @@ import time
 import pytest
 from msgspec.structs import replace
 
+from trex_paxos.admin import authority
 from trex_paxos.core.access import Grant
-from trex_paxos.dashboard.admin import authority
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.runtime.certificate_expiry import Expiry
 from trex_paxos.runtime.cluster_file import read_cluster

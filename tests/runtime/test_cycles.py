@@ -20,14 +20,14 @@ from tests.runtime.test_stop_iteration import in_daemon_executor, in_workers
 from tests.voters.client.test_checks import result_of, sending, serving
 from tests.waiting import until_async
 from trex_paxos import connect_blocking
+from trex_paxos.agent.render.options import RenderError
+from trex_paxos.agent.render.template import FileTemplate
+from trex_paxos.client import NoQuorum, Rejected
 from trex_paxos.listeners.http import streaming
 from trex_paxos.listeners.sql.queries import SqlTooLargeError
-from trex_paxos.render.options import RenderError
-from trex_paxos.render.template import FileTemplate
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.testing import open_cluster_blocking
-from trex_paxos.voters.client import NoQuorum, Rejected
 
 __all__ = ["backbone", "here"]
 pytestmark = pytest.mark.anyio

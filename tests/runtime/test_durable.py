@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from trex_paxos.dashboard.admin.authority import _write_private
+from trex_paxos.admin.authority import _write_private
 from trex_paxos.runtime import durable
 from trex_paxos.runtime.durable import SyncedSteps, make_folder, move_whole, write_whole
 

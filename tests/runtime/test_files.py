@@ -13,8 +13,8 @@ import pytest
 
 from tests.credentials import folder
 from tests.voters.here import some_cluster
+from trex_paxos.admin.cluster_init import cluster_file
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.dashboard.admin.cluster_init import cluster_file
 from trex_paxos.runtime import files
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import Credentials

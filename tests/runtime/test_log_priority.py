@@ -78,7 +78,7 @@ def hangs_here(prog_name):
 process.run_program("trex-voter", hangs_here)
 """
 CRASHING_TREX = """
-from trex_paxos.dashboard.cli import __main__ as cli
+from trex_paxos.cli import __main__ as cli
 cli.app = lambda prog_name: 1 / 0
 cli.main()
 """

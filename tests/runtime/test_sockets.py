@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from tests.network import ip, make_interface, own_network
+from trex_paxos.admin.cluster_init import cluster_file
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
-from trex_paxos.dashboard.admin.cluster_init import cluster_file
 from trex_paxos.runtime.net import resolver, sockets
 from trex_paxos.runtime.net.own_network import loopback_trouble, stream_address
 from trex_paxos.runtime.net.resolver import address_of, addresses_of

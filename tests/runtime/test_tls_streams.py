@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from tests.credentials import papers
 from tests.listeners.backbone import make_cluster
+from trex_paxos.client.driver.connection import _link_to
 from trex_paxos.runtime.net.catchup_client import connect_checked
-from trex_paxos.voters.driver.connection import _link_to
 
 CLUSTER = make_cluster()
 

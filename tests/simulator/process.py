@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any, Final
 from unittest.mock import patch
 
 from tests.simulator.judge import Violation
+from trex_paxos.client import base, leases, locks
+from trex_paxos.client.driver import connection as link
+from trex_paxos.client.driver import connection_state, dialer, driver
 from trex_paxos.core.access import Grant, Holder
 from trex_paxos.core.cluster import ClusterConfig, StreamConfig, TimingConfig, VoterEntry
 from trex_paxos.core.wire.frames import Channel, encode_body, frame
 from trex_paxos.core.wire.messages import ClientReply
-from trex_paxos.voters.client import base, leases, locks
-from trex_paxos.voters.driver import connection as link
-from trex_paxos.voters.driver import connection_state, dialer, driver
 from trex_paxos.voters.server import leadership
 from trex_paxos.voters.server.admin import reconfiguration
 

@@ -18,10 +18,10 @@ from tests.simulator.options import TICK_US, Options
 from tests.simulator.tenant import Tenant, Told
 from tests.simulator.voter import Voter
 from tests.simulator.world import TENANTS_FROM, World
+from trex_paxos.client import Client
+from trex_paxos.client.leases import LeaseKeeper
 from trex_paxos.core.paxos.vote_gate import UNSYNCED_BYTES_MAX
 from trex_paxos.core.request_errors import TrexError
-from trex_paxos.voters.client import Client
-from trex_paxos.voters.client.leases import LeaseKeeper
 
 SECOND_US: Final = 50 * TICK_US
 CALL_EVERY_US: Final = SECOND_US // 4

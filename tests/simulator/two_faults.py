@@ -21,12 +21,12 @@ from tests.simulator.options import Options
 from tests.simulator.tenant import Tenant, Told
 from tests.simulator.voter import Voter
 from tests.simulator.world import FOR_EVER_US, TENANTS_FROM, World
+from trex_paxos.client import Client
+from trex_paxos.client.leases import LeaseKeeper
 from trex_paxos.core.cluster import TimingConfig
 from trex_paxos.core.paxos.vote_gate import UNSYNCED_BYTES_MAX
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.core.wire.messages import VoterRequest
-from trex_paxos.voters.client import Client
-from trex_paxos.voters.client.leases import LeaseKeeper
 
 TIMING: Final = TimingConfig()
 SYNCS_S: Final = {"quick": 0.0, "one-slow": 0.0, "slow": 0.8, "very-slow": 1.8}

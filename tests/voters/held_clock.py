@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from trex_paxos.voters.client import base, leases, locks
-from trex_paxos.voters.driver import connection_state
+from trex_paxos.client import base, leases, locks
+from trex_paxos.client.driver import connection_state
 
 
 class HeldClock:

@@ -11,8 +11,9 @@ from msgspec.structs import replace
 
 from tests.listeners.web import Answer, Web, listening
 from trex_paxos import open_listener
+from trex_paxos.admin.authority import read_authority
+from trex_paxos.client.driver.pipeline import Pipeline
 from trex_paxos.core.access import Grant
-from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http import service
 from trex_paxos.listeners.writes.routes import open_writes
@@ -20,7 +21,6 @@ from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import Callers, Site
 from trex_paxos.runtime.http.credentials import Tls
-from trex_paxos.voters.driver.pipeline import Pipeline
 
 PATIENT_S = 50
 _numbers = itertools.count(1)

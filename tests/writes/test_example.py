@@ -15,7 +15,7 @@ import pytest
 from tests.etcd.processes import SOON_S, cluster
 from tests.readme import README, blocks, run_block
 from tests.waiting import until
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child
 
 __all__ = ["cluster"]

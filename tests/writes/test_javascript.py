@@ -15,8 +15,8 @@ from tests.agent.dns.asking import lookup
 from tests.command import Ran
 from tests.waiting import SOON_S, until
 from tests.writes.languages import EXAMPLES, NODE, javascript, needs_node, open_site
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.metadata.members.conditions import condition_of
-from trex_paxos.dashboard.admin.ports import PortBlock
 
 pytestmark = [pytest.mark.e2e, needs_node]
 TREX = Path(sys.executable).with_name("trex")

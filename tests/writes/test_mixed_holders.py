@@ -19,8 +19,8 @@ import pytest
 
 from tests.waiting import SOON_S, until
 from tests.writes.languages import LISTENERS, javascript, needs_node, open_site
+from trex_paxos.client.leases import EXPIRY_S
 from trex_paxos.voters import open_driver_blocking
-from trex_paxos.voters.client.leases import EXPIRY_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.full, pytest.mark.timeout(900), needs_node]
 TTL_S = 4

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.writes.answers import INVALID
+from trex_paxos.client.holding.decisions import with_health
 from trex_paxos.core.metadata.members.marks import Cause, Marks, marks_of
 from trex_paxos.core.monitoring.members import OVERDUE_MS
 from trex_paxos.listeners.writes.registrations import (
@@ -13,7 +14,6 @@ from trex_paxos.listeners.writes.registrations import (
     HealthReport,
     health_after,
 )
-from trex_paxos.voters.client.holding.decisions import with_health
 
 pytestmark = pytest.mark.anyio
 KEPT = {"address": "a:1", "grace_ms": 3_600_000}

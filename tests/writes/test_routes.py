@@ -10,9 +10,10 @@ import pytest
 
 from tests.listeners.web import listening
 from tests.writes.served import PATIENT_S, Caller, serving
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.metadata.commands import CONFIG_VALUE_BYTES_MAX
 from trex_paxos.core.request_errors import NoQuorum
-from trex_paxos.dashboard.fmt import plain
+from trex_paxos.health.fmt import plain
 from trex_paxos.listeners import Listener
 from trex_paxos.listeners.http.app import application
 from trex_paxos.listeners.writes import sender
@@ -20,7 +21,6 @@ from trex_paxos.listeners.writes.routes import TXN_BYTES_MAX
 from trex_paxos.listeners.writes.sender import WriteSender
 from trex_paxos.runtime.http.server import serving as serving_app
 from trex_paxos.voters import do
-from trex_paxos.voters.driver.driver import Driver
 
 pytestmark = pytest.mark.anyio
 UNMET = (412, "precondition_failed")

@@ -28,6 +28,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import msgspec
 
+from trex_paxos.client.machines import command_bytes_max, is_command_of_metadata, why_not_for
 from trex_paxos.core.access import Holder, Names, nothing_named, why_denied
 from trex_paxos.core.access.reading import OutsideLimitError, limited
 from trex_paxos.core.access.vouching import is_proven
@@ -67,7 +68,6 @@ from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.acceptor import HandshakeLimits, QueueingAcceptor
 from trex_paxos.runtime.net.gate import Gate
 from trex_paxos.voters.logs import log
-from trex_paxos.voters.machines import command_bytes_max, is_command_of_metadata, why_not_for
 from trex_paxos.voters.net.crowds import Crowds
 from trex_paxos.voters.net.frame_server import GREETINGS_BURST, Count, FrameConnection, FrameServer
 from trex_paxos.voters.net.machine_check import MachineCheck

@@ -13,7 +13,7 @@ The code and the rules use these terms:
   more clients are still trying to reconnect.
 - A *turn* is one iteration of the voter's loop. It spends a limited time on each queue of requests.
 
-These are the voter's rules. The client's rules are in ``voters.driver.fleet``, and
+These are the voter's rules. The client's rules are in ``client.driver.fleet``, and
 docs/internals/protocol.md explains both under "Fleets".
 
 - FL6. In a fleet, renewals wait for the next regular heartbeat round (``Leadership.next_round``).

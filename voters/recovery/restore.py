@@ -19,6 +19,7 @@ from typing import NamedTuple, TypeAlias
 import msgspec
 
 from trex_paxos.add_ons import load_add_on
+from trex_paxos.client.machines import in_words, is_named
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.levels import ETCD_LEVEL
@@ -49,7 +50,6 @@ from trex_paxos.core.snapshot import (
 )
 from trex_paxos.core.wire.messages import Kind, Value
 from trex_paxos.voters.config import VoterPaths
-from trex_paxos.voters.machines import in_words, is_named
 from trex_paxos.voters.recovery.seed_file import read_seed_file
 from trex_paxos.voters.server.admin.replay_check import ReplayCheck, has_run, replay_check_for
 from trex_paxos.voters.server.replica import Replica

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from trex_paxos.client.machines import is_command_of_metadata
 from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, TooOld, service_machine
 from trex_paxos.core.metadata.calls import is_service, split_state
 from trex_paxos.core.metadata.encoding import state_from
@@ -18,7 +19,6 @@ from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.core.wire.messages import Kind, decode_value
 from trex_paxos.runtime.durable import write_whole
-from trex_paxos.voters.machines import is_command_of_metadata
 
 MACHINE_FILE: Final = "MACHINE"
 STRAY_SHARE: Final = 0.1

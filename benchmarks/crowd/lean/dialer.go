@@ -1,4 +1,4 @@
-// Attempts to connect that run side by side, as in voters/driver/dialer.py.
+// Attempts to connect that run side by side, as in src/trex_paxos/client/driver/dialer.py.
 
 package main
 

@@ -1,4 +1,4 @@
-// The search for the leader, as in voters/driver/dispatcher.py.
+// The search for the leader, as in src/trex_paxos/client/driver/dispatcher.py.
 
 package main
 

@@ -1,4 +1,4 @@
-// The calls of a client, as in voters/driver/driver.py and pipeline.py.
+// The calls of a client, as in src/trex_paxos/client/driver/driver.py and pipeline.py.
 
 package main
 

@@ -1,4 +1,4 @@
-// The rules of a fleet, as in voters/driver/fleet.py, which explains FL1 to FL5.
+// The rules of a fleet, as in src/trex_paxos/client/driver/fleet.py, which explains FL1 to FL5.
 //
 // The client of 0.9.0 never learns the number of clients, so it is never in a fleet.
 

@@ -1,4 +1,4 @@
-// The ways to get a connection with a voter's status, as in voters/driver/dispatcher.py.
+// The ways to get a connection with a voter's status, as in src/trex_paxos/client/driver/dispatcher.py.
 
 package main
 

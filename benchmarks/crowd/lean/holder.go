@@ -1,4 +1,4 @@
-// A member with a grace time and its lease, as in voters/client/holding/holder.py and leases.py.
+// A member with a grace time and its lease, as in src/trex_paxos/client/holding/holder.py and leases.py.
 
 package main
 

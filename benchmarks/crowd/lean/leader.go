@@ -1,4 +1,4 @@
-// The work with one leader, as in voters/driver/leader_connection.py and renewal.py.
+// The work with one leader, as in src/trex_paxos/client/driver/leader_connection.py and renewal.py.
 
 package main
 

@@ -1,4 +1,4 @@
-// One connection to a voter, as in voters/driver/connection.py.
+// One connection to a voter, as in src/trex_paxos/client/driver/connection.py.
 
 package main
 

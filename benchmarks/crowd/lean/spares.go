@@ -1,4 +1,4 @@
-// Open connections to voters that do not lead, as in voters/driver/spares.py (FL2).
+// Open connections to voters that do not lead, as in src/trex_paxos/client/driver/spares.py (FL2).
 // No voter of the benchmark is full, so the pause after a refusal is left out.
 
 package main

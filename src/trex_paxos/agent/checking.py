@@ -14,6 +14,7 @@ from trex_paxos.agent.following import load_modules
 from trex_paxos.agent.handover import HELD_VARIABLE, STORE_VARIABLE
 from trex_paxos.agent.ignored import ADVICE, ignored_files
 from trex_paxos.agent.reading import read_settings
+from trex_paxos.agent.render.options import RenderError
 from trex_paxos.agent.settings import Settings
 from trex_paxos.agent.status import Finding
 from trex_paxos.core.cluster import ConfigError
@@ -25,7 +26,6 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
-from trex_paxos.render.options import RenderError
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.http.binding import listening
 from trex_paxos.runtime.paths import exists, is_dir
@@ -52,7 +52,7 @@ def check_agent(file: Path, held_port: str | None) -> Settings:
         if isinstance(refusal := decode_result(result), RejectedResult):
             raise ConfigError(f"{place(f'members.{name}')}: {refusal.detail}")
     for name, options in settings.files.items():
-        from trex_paxos.render.kept_file import check_file
+        from trex_paxos.agent.render.kept_file import check_file
 
         try:
             check_file(options)

@@ -21,18 +21,18 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
+from trex_paxos.agent.render.commands import OUTPUT_ENDS, run_command
+from trex_paxos.agent.render.empty_rings import EmptyRings, OldFile, Rings
+from trex_paxos.agent.render.kept_file import KeptFile
+from trex_paxos.agent.render.options import FileOptions, IdleRingError, RenderError
+from trex_paxos.agent.render.permissions import permissions_of, write_draft
+from trex_paxos.agent.render.renderer import why_unwritten
+from trex_paxos.agent.render.sources import ListenerSource
+from trex_paxos.agent.render.target import beside, on_disk, read_rendered, recorded_rings
+from trex_paxos.agent.render.template import Facts, load_template
+from trex_paxos.agent.render.turns import SharedCommand, Turns
 from trex_paxos.agent.trial import ADVICE, FileResults
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.render.commands import OUTPUT_ENDS, run_command
-from trex_paxos.render.empty_rings import EmptyRings, OldFile, Rings
-from trex_paxos.render.kept_file import KeptFile
-from trex_paxos.render.options import FileOptions, IdleRingError, RenderError
-from trex_paxos.render.permissions import permissions_of, write_draft
-from trex_paxos.render.renderer import why_unwritten
-from trex_paxos.render.sources import ListenerSource
-from trex_paxos.render.target import beside, on_disk, read_rendered, recorded_rings
-from trex_paxos.render.template import Facts, load_template
-from trex_paxos.render.turns import SharedCommand, Turns
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.paths import exists, is_file
 

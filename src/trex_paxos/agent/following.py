@@ -25,6 +25,7 @@ import msgspec
 from trex_paxos.agent.control import Answer, read_marker
 from trex_paxos.agent.failed_start import ListenerAlarm
 from trex_paxos.agent.parts import FindCluster, Part
+from trex_paxos.agent.render.options import ThenTrial
 from trex_paxos.agent.settings import Settings
 from trex_paxos.agent.trial import FileResults
 from trex_paxos.core.cluster import ClusterConfig
@@ -33,7 +34,6 @@ from trex_paxos.core.monitoring.problems import ProblemClock, Undone
 from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.core.stream.listener_faults import Fault
 from trex_paxos.core.wire.messages import Problem
-from trex_paxos.render.options import ThenTrial
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.disk_calls import DiskPoll, StalledError, ask_disk
 from trex_paxos.runtime.aio.loop_thread import loop_options
@@ -42,11 +42,11 @@ from trex_paxos.runtime.process import collect_rarely, only
 
 if TYPE_CHECKING:
     from trex_paxos.agent.port import Port
+    from trex_paxos.agent.render.kept_file import KeptFile
+    from trex_paxos.agent.render.turns import SharedCommand
     from trex_paxos.agent.store import AgentStore
     from trex_paxos.listeners.listener import Listener
     from trex_paxos.listeners.view import ListenerView
-    from trex_paxos.render.kept_file import KeptFile
-    from trex_paxos.render.turns import SharedCommand
 
 END_S: Final = 15.0
 READY_S: Final = 5.0
@@ -216,7 +216,7 @@ class ListenerThread:
         # An agent without files has not loaded Jinja2, which would hold up the caller's loop.
         await call_in_thread(partial(import_module, "trex_paxos.agent.file_trial"))
         from trex_paxos.agent.file_trial import FileTrial
-        from trex_paxos.render.kept_file import KeptFile
+        from trex_paxos.agent.render.kept_file import KeptFile
 
         listener, old = self._listener, self._settings.files
         running = self._files or {name: KeptFile(each) for name, each in old.items()}
@@ -388,7 +388,7 @@ class ListenerThread:
             self._listener, self._part.error = listener, ""
             tasks.start_soon(self._report_wait, listener)
             if settings.files:
-                from trex_paxos.render.kept_file import KeptFile
+                from trex_paxos.agent.render.kept_file import KeptFile
 
                 self._commands = {}
                 self._files = {

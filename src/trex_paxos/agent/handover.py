@@ -17,8 +17,8 @@ from typing import Final, NoReturn
 
 import msgspec
 
+from trex_paxos.client.holding.agent_holder import HolderState
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.voters.client.holding.agent_holder import HolderState
 
 VARIABLE: Final = "_TREX_AGENT_HANDOVER"
 HELD_VARIABLE: Final = "_TREX_AGENT_HELD"
@@ -65,7 +65,7 @@ def take_handover() -> Handover:
 
 
 def _program() -> list[str]:
-    if sys.argv[0].endswith("__main__.py"):
+    if sys.argv[0].endswith(("__main__.py", "cli.py")):
         return [sys.executable, "-m", "trex_paxos.dashboard.cli"]
     # Not this interpreter: a symbolic link in the path may lead to another environment by now.
     return [str(Path(sys.argv[0]).absolute())]

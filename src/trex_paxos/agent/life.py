@@ -32,11 +32,11 @@ from trex_paxos.agent.ignored import check_no_table_is_ignored, ignored_files
 from trex_paxos.agent.members import CONFIRM_S, Members
 from trex_paxos.agent.parts import LOG, FindCluster
 from trex_paxos.agent.reading import read_settings
+from trex_paxos.agent.render.options import ThenTrial
 from trex_paxos.agent.settings import Settings
 from trex_paxos.agent.trial import ADVICE, NO_TABLES, FileResults, try_settings
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.render.options import ThenTrial
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.disk_calls import stalled_paths, why_stalled
 from trex_paxos.runtime.aio.loop_thread import loop_options

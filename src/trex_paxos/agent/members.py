@@ -27,14 +27,14 @@ from trex_paxos.agent.control import (
 from trex_paxos.agent.handover import HandoverMember
 from trex_paxos.agent.parts import LOG, FindCluster, Part
 from trex_paxos.agent.settings import MemberSettings, MemberTable
+from trex_paxos.client.api import Client, connect
+from trex_paxos.client.holding.agent_holder import AgentHolder, HolderState
+from trex_paxos.client.holding.health import Outcome, Result
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.request_errors import Rejected, TrexError, Unauthorized
 from trex_paxos.runtime.aio.disk_calls import StalledError, ask_disk
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.opening import found_on_disk
-from trex_paxos.voters.client.api import Client, connect
-from trex_paxos.voters.client.holding.agent_holder import AgentHolder, HolderState
-from trex_paxos.voters.client.holding.health import Outcome, Result
 
 CONFIRM_S: Final = 5.0
 """How long a command waits for the voters."""

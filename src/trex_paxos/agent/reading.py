@@ -29,14 +29,14 @@ from trex_paxos.agent.settings import (
     Settings,
     TopTable,
 )
+from trex_paxos.client.holding.options import seconds_in
+from trex_paxos.client.holding.probes import parse_url
 from trex_paxos.core.addresses import is_loopback, split_port
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.request_errors import Rejected
 from trex_paxos.core.stream.roster import NAME_BYTES_MAX
 from trex_paxos.runtime.files import how_to_read, read_regular, text_of
 from trex_paxos.runtime.paths import is_dir
-from trex_paxos.voters.client.holding.options import seconds_in
-from trex_paxos.voters.client.holding.probes import parse_url
 
 _Table = TypeVar("_Table", bound=msgspec.Struct)
 _FORMS: Final[dict[object, str]] = {

@@ -13,20 +13,20 @@ from typing import Annotated, Final, NamedTuple, TypeAlias
 
 from msgspec import Meta, Struct
 
-from trex_paxos.core.addresses import is_address, is_loopback, split_port, why_no_host, with_port
-from trex_paxos.core.metadata.commands import WEIGHT_MAX, MemberJoin
-from trex_paxos.render.options import FileOptions, as_keys
-from trex_paxos.voters.client.holding.checks import Check, Checker
-from trex_paxos.voters.client.holding.health import Rules
-from trex_paxos.voters.client.holding.options import Options
-from trex_paxos.voters.client.holding.probes import Command
-from trex_paxos.voters.client.locks import TTL_MS
-from trex_paxos.voters.client.marked import (
+from trex_paxos.agent.render.options import FileOptions, as_keys
+from trex_paxos.client.holding.checks import Check, Checker
+from trex_paxos.client.holding.health import Rules
+from trex_paxos.client.holding.options import Options
+from trex_paxos.client.holding.probes import Command
+from trex_paxos.client.locks import TTL_MS
+from trex_paxos.client.marked import (
     CHECK_FAILURES,
     CHECK_INTERVAL_S,
     CHECK_TIMEOUT_S,
     LINGER_S,
 )
+from trex_paxos.core.addresses import is_address, is_loopback, split_port, why_no_host, with_port
+from trex_paxos.core.metadata.commands import WEIGHT_MAX, MemberJoin
 
 TTL_S_MIN: Final = 2
 """A lease must outlast the start of the next program at a reload."""

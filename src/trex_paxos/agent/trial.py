@@ -12,12 +12,12 @@ import anyio
 
 from trex_paxos.agent.members import FIRST_CHECK_S_MAX
 from trex_paxos.agent.settings import MemberSettings, Settings
+from trex_paxos.client.api import Client
+from trex_paxos.client.holding.agent_holder import AgentHolder
+from trex_paxos.client.holding.checks import Checker
+from trex_paxos.client.holding.health import Outcome
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.request_errors import Rejected, TrexError
-from trex_paxos.voters.client.api import Client
-from trex_paxos.voters.client.holding.agent_holder import AgentHolder
-from trex_paxos.voters.client.holding.checks import Checker
-from trex_paxos.voters.client.holding.health import Outcome
 
 ADVICE: Final = "Fix the configuration, or reload without --fail-on-warning if this is intended"
 NO_TABLES: Final = "the new configuration has no tables"

@@ -11,6 +11,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec
 
 import trex_paxos
+from trex_paxos.client.blocking import BlockingClient, connect_blocking
+from trex_paxos.client.blocking_driver import BlockingDriver, open_driver_blocking
+from trex_paxos.client.leases import HeldLease
+from trex_paxos.client.locks import HeldClaim
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.request_errors import Rejected, Unavailable
 from trex_paxos.runtime.aio.green_threads import check_threads
@@ -27,10 +31,6 @@ from trex_paxos.testing.cluster import (
     lease_id,
     open_cluster,
 )
-from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking
-from trex_paxos.voters.client.blocking_driver import BlockingDriver, open_driver_blocking
-from trex_paxos.voters.client.leases import HeldLease
-from trex_paxos.voters.client.locks import HeldClaim
 
 if TYPE_CHECKING:
     from trex_paxos.listeners import BlockingReplica

@@ -14,12 +14,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
-from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.dashboard.admin.authority import (
+from trex_paxos.admin.authority import (
     AUTHORITY_FOLDER,
     AUTHORITY_KEY_FILE,
     make_authority,
 )
+from trex_paxos.core.cluster import ClusterConfig
 
 
 def make_timeless_authority(base: Path, cluster: ClusterConfig) -> None:

@@ -27,6 +27,12 @@ import anyio
 
 import trex_paxos
 from trex_paxos.add_ons import load_add_on, service_machine_for
+from trex_paxos.admin.cluster_init import VOTER_COUNTS, cluster_file, format_voters
+from trex_paxos.admin.ports import PortBlock
+from trex_paxos.client.api import Client, connect
+from trex_paxos.client.driver.driver import Driver, open_driver
+from trex_paxos.client.leases import HeldLease
+from trex_paxos.client.locks import HeldClaim
 from trex_paxos.core.access import voter_name
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.core.errors import BaseTrexError
@@ -38,17 +44,11 @@ from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.state import Follower, Leader, Polling, Propose, Tick
 from trex_paxos.core.request_errors import NoQuorum, Rejected
 from trex_paxos.core.wire.messages import Kind, Value, encode_value
-from trex_paxos.dashboard.admin.cluster_init import VOTER_COUNTS, cluster_file, format_voters
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
 from trex_paxos.testing.archive import ArchiveTask
 from trex_paxos.testing.certificates import make_timeless_authority
 from trex_paxos.testing.group import VoterGroup
-from trex_paxos.voters.client.api import Client, connect
-from trex_paxos.voters.client.leases import HeldLease
-from trex_paxos.voters.client.locks import HeldClaim
-from trex_paxos.voters.driver.driver import Driver, open_driver
 from trex_paxos.voters.server.startup import open_voter
 from trex_paxos.voters.server.status import wall_ms
 from trex_paxos.voters.server.voter import Voter

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
+    from trex_paxos.client.blocking import BlockingClient
     from trex_paxos.testing.blocking import BlockingCluster
-    from trex_paxos.voters.client.blocking import BlockingClient
 
 
 def pytest_configure(config: pytest.Config) -> None:

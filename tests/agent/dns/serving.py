@@ -6,10 +6,10 @@ import anyio
 from anyio.from_thread import start_blocking_portal
 
 from tests.waiting import SOON_S
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.agent.dns.port import DnsPort
 from trex_paxos.agent.dns.sockets import bound
 from trex_paxos.agent.settings import DnsTable
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.runtime.aio.loop_thread import loop_options
 
 

@@ -14,7 +14,7 @@ from tests.agent.dns.asking import connected, framed, lookup, query, read_frame
 from tests.agent.dns.test_bad_input import damaged
 from tests.agent.machine import request
 from tests.command import Ran
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 
 FOUND = ["127.1.0.1"]
 LOG_IMPORTS = """

@@ -15,6 +15,17 @@ import pytest
 from msgspec.structs import replace
 
 from tests.command import Ran, trex
+from trex_paxos.admin import authority as authority_module
+from trex_paxos.admin import cluster_init
+from trex_paxos.admin.authority import (
+    AUTHORITY_FOLDER,
+    Authority,
+    make_authority,
+    read_authority,
+    read_holders,
+    serials_of,
+)
+from trex_paxos.admin.cluster_init import cluster_file, init_cluster
 from trex_paxos.core.access import Grant, Holder, Role, holder_of
 from trex_paxos.core.cluster import ConfigError, parse_cluster
 from trex_paxos.core.credentials import (
@@ -25,17 +36,6 @@ from trex_paxos.core.credentials import (
     parse_keys,
 )
 from trex_paxos.core.monitoring.certificates import lifetime_days
-from trex_paxos.dashboard.admin import authority as authority_module
-from trex_paxos.dashboard.admin import cluster_init
-from trex_paxos.dashboard.admin.authority import (
-    AUTHORITY_FOLDER,
-    Authority,
-    make_authority,
-    read_authority,
-    read_holders,
-    serials_of,
-)
-from trex_paxos.dashboard.admin.cluster_init import cluster_file, init_cluster
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import Credentials, other_end
 

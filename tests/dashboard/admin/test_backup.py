@@ -8,6 +8,8 @@ import pytest
 from tests.credentials import folder, papers
 from tests.stream_server import StreamServer
 from tests.voters.fake_gateway import CLUSTER_ID, FakeCluster
+from trex_paxos.admin import backup
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.seed import decode_seed
@@ -22,9 +24,7 @@ from trex_paxos.core.wire.frames import (
     frame,
 )
 from trex_paxos.core.wire.messages import Genesis, SnapshotChunk
-from trex_paxos.dashboard.admin import backup
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.voters.driver.driver import open_driver
 
 pytestmark = pytest.mark.anyio
 SLOT = 7

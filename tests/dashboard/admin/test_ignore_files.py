@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.command import ROOT, TREX, Ran
-from trex_paxos.dashboard.admin import cluster_init
-from trex_paxos.dashboard.admin.authority import protect_keys
-from trex_paxos.dashboard.admin.ignore_rules import admitting
+from trex_paxos.admin import cluster_init
+from trex_paxos.admin.authority import protect_keys
+from trex_paxos.admin.ignore_rules import admitting
 from trex_paxos.dashboard.local import LocalCluster
 
 pytestmark = pytest.mark.skipif(not shutil.which("git"), reason="git is missing")

@@ -17,22 +17,22 @@ from tests.command import trex
 from tests.damage import as_before_the_check
 from tests.dashboard.with_machine import Counter, running
 from tests.voters.here import SOON_S, no_archive
+from trex_paxos.admin import authority
+from trex_paxos.admin.cluster_init import init_cluster
+from trex_paxos.cli.commands import revoke
+from trex_paxos.client import Client
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.access.pruning import SERIALS_IN_KEY_MAX
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.dashboard.admin import authority
-from trex_paxos.dashboard.admin.cluster_init import init_cluster
-from trex_paxos.dashboard.cli.commands import revoke
-from trex_paxos.dashboard.health.gather import revoked
-from trex_paxos.dashboard.health.gather.replies import evidence_of
-from trex_paxos.dashboard.health.judge import certificates
+from trex_paxos.health.gather import revoked
+from trex_paxos.health.gather.replies import evidence_of
+from trex_paxos.health.judge import certificates
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Rejected, do
-from trex_paxos.voters.client import Client
-from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.server import status
 from trex_paxos.voters.server.archive_process import ArchiveChild
 

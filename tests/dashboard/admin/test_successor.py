@@ -15,6 +15,9 @@ from msgspec.structs import replace
 from tests.command import Ran
 from tests.releases import RELEASES, check_out, environment_of
 from trex_paxos import connect_blocking
+from trex_paxos.admin import successor
+from trex_paxos.admin.authority import read_authority, read_holders, serials_of
+from trex_paxos.admin.cluster_init import file_of, init_cluster
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.cluster import JournalConfig, ListenersConfig, TimingConfig
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
@@ -23,9 +26,6 @@ from trex_paxos.core.seed import LIFE_SLOTS, SeedTail, encode_seed
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import encode_snapshot
 from trex_paxos.core.wire.messages import Era, Eras, Genesis, Seat
-from trex_paxos.dashboard.admin import successor
-from trex_paxos.dashboard.admin.authority import read_authority, read_holders, serials_of
-from trex_paxos.dashboard.admin.cluster_init import file_of, init_cluster
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import etcd_hosts
 from trex_paxos.voters import ConfigError, Unauthorized, open_voter_blocking
@@ -187,7 +187,7 @@ def test_the_voters_are_those_of_the_backup(old, is_same_cluster):
 
 @pytest.mark.parametrize("evidence", ["seed file", "snapshot", "running voter", "corrupt seed"])
 def test_a_second_restore_continues_above_the_first(old, tmp_path, monkeypatch, evidence):
-    monkeypatch.setattr("trex_paxos.dashboard.cli.commands.cluster.OLD_S", SOON_S)
+    monkeypatch.setattr("trex_paxos.cli.commands.cluster.OLD_S", SOON_S)
     old.path.write_text(file_of(replace(old.config, voters=old.config.voters[:1])))
     monkeypatch.setattr("trex_paxos.core.seed.slot_of_clock", lambda _: 0)  # as within one hour
     seed, second = old.backup(), tmp_path / "second"
@@ -250,8 +250,8 @@ def test_revocations_that_cannot_be_read_are_not_dropped(old):
 
 
 def test_an_application_goes_on_after_a_restore_and_a_revoked_one_does_not(tmp_path, monkeypatch):
-    monkeypatch.setattr("trex_paxos.dashboard.cli.commands.cluster.OLD_S", SOON_S)
-    monkeypatch.setattr("trex_paxos.dashboard.health.gather.revoked.ASK_S", SOON_S)
+    monkeypatch.setattr("trex_paxos.cli.commands.cluster.OLD_S", SOON_S)
+    monkeypatch.setattr("trex_paxos.health.gather.revoked.ASK_S", SOON_S)
     base, new, backup = tmp_path / "old", tmp_path / "new", str(tmp_path / "backup")
     assert Ran("init", str(base), "--voters", "1", "--format").code == 0
     path = base / "cluster.toml"

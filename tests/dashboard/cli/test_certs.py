@@ -7,11 +7,11 @@ import json
 import pytest
 from typer.testing import CliRunner
 
+from trex_paxos.admin.authority import read_authority
+from trex_paxos.admin.cluster_init import init_cluster
+from trex_paxos.cli import __main__ as cli
+from trex_paxos.cli.commands import certs
 from trex_paxos.core.credentials import CERTIFICATE_FILE, FOLDER
-from trex_paxos.dashboard.admin.authority import read_authority
-from trex_paxos.dashboard.admin.cluster_init import init_cluster
-from trex_paxos.dashboard.cli import __main__ as cli
-from trex_paxos.dashboard.cli.commands import certs
 from trex_paxos.runtime.cluster_file import read_cluster
 
 

@@ -23,6 +23,10 @@ import typer.main
 from tests.command import Ran, patient, trex
 from tests.dashboard.clusters import fake, portal  # noqa: F401
 from tests.voters.fake_gateway import Do
+from trex_paxos.admin.authority import make_authority
+from trex_paxos.admin.cluster_init import KNOBS
+from trex_paxos.cli import __main__ as cli
+from trex_paxos.cli import common, suggestions, tables
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_serials, revoked_text
 from trex_paxos.core.cluster import (
     ClusterConfig,
@@ -36,10 +40,6 @@ from trex_paxos.core.cluster import (
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.core.metadata.commands import ConfigPut, LevelRaise, MemberJoin, encode_command
 from trex_paxos.core.wire.messages import RefusalReason
-from trex_paxos.dashboard.admin.authority import make_authority
-from trex_paxos.dashboard.admin.cluster_init import KNOBS
-from trex_paxos.dashboard.cli import __main__ as cli
-from trex_paxos.dashboard.cli import common, suggestions, tables
 from trex_paxos.listeners.sql import unix_socket
 from trex_paxos.listeners.sql.queries import QueryResult, SqlRefusedError
 from trex_paxos.listeners.sql.unix_socket import serve_sql
@@ -243,7 +243,7 @@ def test_exit_codes(fake, portal, monkeypatch, tmp_path):
     fake.script = lambda _, s: Do.APPLY if s.session == 0 else RefusalReason.DISK_FULL
     with monkeypatch.context() as once:
         # Refused, and not asked again: an attempt on its way at the deadline would be unknown.
-        once.setattr("trex_paxos.voters.driver.driver.PAUSE_S_MIN", 60.0)
+        once.setattr("trex_paxos.client.driver.driver.PAUSE_S_MIN", 60.0)
         assert Ran("config", "put", "a", "3", "--deadline", "1").code == 4
 
     for voter in range(1, 6):
@@ -616,7 +616,7 @@ def test_every_verb_takes_the_cluster_file():
 
 def test_starting_costs_no_import_that_is_not_needed():
     code = (
-        "import sys, trex_paxos.dashboard.cli.__main__\n"
+        "import sys, trex_paxos.cli.__main__\n"
         "heavy = 'duckdb textual rich uvloop pygments'.split()\n"
         "heavy += 'trex_paxos.voters.server.voter trex_paxos.listeners'.split()\n"
         "print(sorted(set(heavy) & set(sys.modules)))"
@@ -787,7 +787,7 @@ def test_ctrl_c_before_a_voter_was_asked_says_that_nothing_was_written(fake, mon
     def interrupted(*_, **__):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("trex_paxos.voters.client.connect", interrupted)
+    monkeypatch.setattr("trex_paxos.client.connect", interrupted)
     ran = Ran("config", "put", "a", "b")
     assert (ran.code, ran.err) == (130, "trex: interrupted. Nothing was written\n")
 

@@ -8,10 +8,10 @@ import pytest
 from typer.main import get_command
 from typer.testing import CliRunner
 
+from trex_paxos.cli.__main__ import app as trex
+from trex_paxos.cli.commands import COMMANDS, GROUPS
 from trex_paxos.core.metadata.commands import MEMBER_STATES
-from trex_paxos.dashboard.cli.__main__ import app as trex
-from trex_paxos.dashboard.cli.commands import COMMANDS, GROUPS
-from trex_paxos.dashboard.tui.main import app as dash
+from trex_paxos.dashboard.main import app as dash
 from trex_paxos.listeners.__main__ import app as listener
 from trex_paxos.voters.__main__ import app as voter
 

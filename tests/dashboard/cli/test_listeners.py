@@ -13,14 +13,14 @@ from tests.core.stream.reports import report
 from tests.credentials import folder, issue
 from tests.voters.client.clients import client_of, here
 from tests.voters.here import SOON_S
+from trex_paxos.cli.common import Call
 from trex_paxos.core.access import Grant
 from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.stream.census import Doubt
 from trex_paxos.core.stream.roster import LISTENERS_MAX, Roster
 from trex_paxos.core.wire.messages import FaultyListeners
-from trex_paxos.dashboard.cli.common import Call
-from trex_paxos.dashboard.health.gather.listener_survey import Survey, now_ms
-from trex_paxos.dashboard.health.show import listener_report
+from trex_paxos.health.gather.listener_survey import Survey, now_ms
+from trex_paxos.health.show import listener_report
 
 __all__ = ["here"]
 

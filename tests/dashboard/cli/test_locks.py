@@ -21,8 +21,8 @@ from tests import waiting
 from tests.command import Ran
 from tests.dashboard.clusters import client  # noqa: F401
 from tests.voters.here import SOON_S
-from trex_paxos.dashboard.cli import common
-from trex_paxos.dashboard.cli.wrapper.job import LOST
+from trex_paxos.cli import common
+from trex_paxos.cli.wrapper.job import LOST
 
 TREX = (str(Path(sys.executable).with_name("trex")),)
 LOCK = (*TREX, "lock", "l")

@@ -6,10 +6,10 @@ import pytest
 
 from tests.command import Ran
 from tests.waiting import SOON_S
+from trex_paxos.cli.commands import members
+from trex_paxos.client import Client
 from trex_paxos.core.metadata.members.marks import Marks, marks_of, with_marks
-from trex_paxos.dashboard.cli.commands import members
 from trex_paxos.voters import do
-from trex_paxos.voters.client import Client
 
 CAREFUL = "--fail-on-warning"
 both_ways = pytest.mark.parametrize("flags", [(), (CAREFUL,)], ids=["plain", "careful"])

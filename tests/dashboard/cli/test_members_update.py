@@ -4,8 +4,8 @@ import pytest
 
 from tests.command import Ran
 from tests.waiting import SOON_S
+from trex_paxos.client import Client
 from trex_paxos.core.metadata.members.marks import Marks, own_attributes, with_marks
-from trex_paxos.voters.client import Client
 
 BEFORE = {"rack": "1", "tags": "blue"}
 

@@ -5,7 +5,7 @@ import pytest
 from tests.command import Ran
 from tests.company import Issued
 from tests.waiting import SOON_S
-from trex_paxos.dashboard.admin.cluster_init import init_cluster
+from trex_paxos.admin.cluster_init import init_cluster
 
 WRITER = ("--role", "writer", "--json")
 HISTORIES = [

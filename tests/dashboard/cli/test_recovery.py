@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.command import Ran
+from trex_paxos.admin.backup import read_seeds
 from trex_paxos.core.metadata.calls import StateHead, joined_state
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.encoding import piece_of
@@ -20,7 +21,6 @@ from trex_paxos.core.seed import LIFE_SLOTS, SeedTail, encode_seed
 from trex_paxos.core.sessions import NO_SESSIONS, Session, sessions_of
 from trex_paxos.core.snapshot import encode_snapshot
 from trex_paxos.core.wire.messages import Ballot, Genesis, Kind, Value, encode_value
-from trex_paxos.dashboard.admin.backup import read_seeds
 from trex_paxos.listeners.replica import STORE_FILE
 from trex_paxos.listeners.store.database import Store
 from trex_paxos.runtime.cluster_file import read_cluster
@@ -130,7 +130,7 @@ def clock(monkeypatch):
     clock = SimpleNamespace(hours=0)
     start_s = datetime(2026, 1, 1, tzinfo=UTC).timestamp()
     fake = SimpleNamespace(time=lambda: start_s + 3600 * clock.hours)
-    monkeypatch.setattr("trex_paxos.dashboard.cli.commands.cluster.time", fake)
+    monkeypatch.setattr("trex_paxos.cli.commands.cluster.time", fake)
     return clock
 
 

@@ -6,7 +6,7 @@ import re
 
 from tests.command import Ran, patient
 from tests.dashboard.clusters import client  # noqa: F401 - a fixture
-from trex_paxos.dashboard.cli.commands.ring import rings as ring_commands
+from trex_paxos.cli.commands.ring import rings as ring_commands
 
 
 def step(*arguments):

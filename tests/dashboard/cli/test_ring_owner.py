@@ -8,8 +8,8 @@ import pytest
 
 from tests.command import Ran
 from tests.dashboard.clusters import client  # noqa: F401 - a fixture
+from trex_paxos.cli.commands.ring.owner import ATTEMPTS
 from trex_paxos.core.metadata.rings.ring import key_token
-from trex_paxos.dashboard.cli.commands.ring.owner import ATTEMPTS
 from trex_paxos.voters import Client
 
 TOKEN = key_token("k")

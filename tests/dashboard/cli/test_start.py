@@ -16,12 +16,12 @@ from typer.testing import CliRunner
 from tests.command import Ran
 from tests.dashboard.clusters import fake, portal  # noqa: F401 - fixtures
 from tests.versions import REQUIRED
-from trex_paxos.dashboard.cli import __main__ as cli
-from trex_paxos.dashboard.cli import commands, tables
-from trex_paxos.dashboard.cli.commands import voters
-from trex_paxos.dashboard.cli.conversion import convert_without_pydantic
+from trex_paxos.cli import __main__ as cli
+from trex_paxos.cli import commands, tables
+from trex_paxos.cli.commands import voters
+from trex_paxos.cli.conversion import convert_without_pydantic
+from trex_paxos.client.change_voters import CHANGE_S
 from trex_paxos.service import cli as service_commands
-from trex_paxos.voters.client.change_voters import CHANGE_S
 
 PROGRAM = """
 import atexit, sys
@@ -32,7 +32,7 @@ trex()
 NEVER = {
     "pydantic", "duckdb", "textual", "uvloop", "yaml", "starlette", "prometheus_client",
     "trex_paxos.core.paxos", "trex_paxos.voters.server", "trex_paxos.listeners",
-    "trex_paxos.dashboard.admin", "trex_paxos.runtime.process",
+    "trex_paxos.admin", "trex_paxos.runtime.process",
 }  # fmt: skip
 
 
@@ -49,7 +49,7 @@ def loaded(*words: str, code: int = 0, first: str = "") -> set[str]:
 def test_a_get_loads_only_its_own_command_and_the_client(fake):
     assert Ran("config", "put", "a", "b").code == 0
     modules = loaded("config", "get", "a")
-    assert not modules & {*NEVER, "rich", "nacl", "opentelemetry", "trex_paxos.dashboard.health"}
+    assert not modules & {*NEVER, "rich", "nacl", "opentelemetry", "trex_paxos.health"}
     assert not modules & {f"trex_paxos.core.metadata.{each}" for each in ("nodes", "transitions")}
     prefix = f"{commands.__name__}."
     assert {each for each in modules if each.startswith(prefix)} == {f"{prefix}config"}

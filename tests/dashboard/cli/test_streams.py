@@ -14,12 +14,12 @@ import pytest
 
 from tests.command import Ran, trex
 from tests.dashboard.clusters import fake, portal  # noqa: F401
+from trex_paxos.cli import __main__ as cli
+from trex_paxos.cli.common import BROKEN, CRASHED, REFUSED, USAGE
 from trex_paxos.core.seed import decode_seed
-from trex_paxos.dashboard.cli import __main__ as cli
-from trex_paxos.dashboard.cli.common import BROKEN, CRASHED, REFUSED, USAGE
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.dashboard.tui.main import _recording
-from trex_paxos.dashboard.tui.recording import Recording
+from trex_paxos.dashboard.main import _recording
+from trex_paxos.dashboard.recording import Recording
 
 BIN = Path(sys.executable).parent
 READERS = [

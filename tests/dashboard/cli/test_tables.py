@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rich.cells import cell_len
 
-from trex_paxos.dashboard.cli import tables
-from trex_paxos.dashboard.cli.commands import sql
+from trex_paxos.cli import tables
+from trex_paxos.cli.commands import sql
 
 ROWS = [
     {"id": "node-1", "address": None, "joined_slot": 7, "attributes": {"rack": "語 4"}},

@@ -19,13 +19,13 @@ from tests.dashboard import samples
 from tests.dashboard.fakes import FakeFeed, FakeListener
 from tests.dashboard.tui.staging import after, settled, staged
 from tests.outside import authority, rule_for
+from trex_paxos.cli import __main__ as cli
+from trex_paxos.client.blocking import connect_blocking
 from trex_paxos.core.access.outside import rule_text
 from trex_paxos.core.metadata.commands import ClaimPut, LeaseGrant, MemberJoin
 from trex_paxos.core.metadata.state import EMPTY
-from trex_paxos.dashboard.cli import __main__ as cli
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.dashboard.tui.state.member_moves import MemberMoved
-from trex_paxos.voters.client.blocking import connect_blocking
+from trex_paxos.dashboard.state.member_moves import MemberMoved
 
 X = "x\x1b]0;title\x07\x9b2J\x7f\u202e\r\x08y"
 CONTROLS = re.compile(r"[\0-\x09\x0b-\x1f\x7f-\x9f\u202e]")

@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from tests.command import Ran
+from trex_paxos.admin.cluster_init import cluster_file
+from trex_paxos.agent.render.compiling import Compiled, read_source
+from trex_paxos.agent.render.options import RenderError
+from trex_paxos.cli.importers import conftool, machine_events
+from trex_paxos.cli.importers.common import ImportRefusedError
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.dashboard.admin.cluster_init import cluster_file
-from trex_paxos.dashboard.importers import conftool, machine_events
-from trex_paxos.dashboard.importers.common import ImportRefusedError
-from trex_paxos.render.compiling import Compiled, read_source
-from trex_paxos.render.options import RenderError
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.http.credentials import Tokens
 

@@ -5,9 +5,9 @@ import json
 import pytest
 
 from tests.command import Ran
+from trex_paxos.client.txnfile import FileError, read_txn
 from trex_paxos.core.metadata.commands import GRANTED
 from trex_paxos.voters import do, when
-from trex_paxos.voters.txnfile import FileError, read_txn
 
 
 def test_the_same_in_json_and_toml():

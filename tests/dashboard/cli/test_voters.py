@@ -16,16 +16,16 @@ import pytest
 from tests.command import Ran, patient
 from tests.credentials import folder
 from tests.voters.fake_gateway import FakeCluster
+from trex_paxos.admin.authority import read_authority
+from trex_paxos.admin.cluster_init import init_cluster
+from trex_paxos.cli.commands import voters
+from trex_paxos.cli.commands.voters import _Progress
+from trex_paxos.client import change_voters
+from trex_paxos.client.change_voters import Copied
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.seed import LIFE_SLOTS
 from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.core.wire.messages import Eras, Refusal, RefusalReason
-from trex_paxos.dashboard.admin.authority import read_authority
-from trex_paxos.dashboard.admin.cluster_init import init_cluster
-from trex_paxos.dashboard.cli.commands import voters
-from trex_paxos.dashboard.cli.commands.voters import _Progress
-from trex_paxos.voters.client import change_voters
-from trex_paxos.voters.client.change_voters import Copied
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ import json
 
 import msgspec
 
+from trex_paxos.cli.commands import watch
 from trex_paxos.core.metadata.commands import BytesEntry, Change, Claim, ConfigEntry
-from trex_paxos.dashboard.cli.commands import watch
 
 
 def test_a_grant_is_worded():

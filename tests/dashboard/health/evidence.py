@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from trex_paxos.admin.cluster_init import cluster_file
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.wire.messages import (
     CHAIN_BYTES,
@@ -13,12 +14,11 @@ from trex_paxos.core.wire.messages import (
     StreamTip,
     VoterDigest,
 )
-from trex_paxos.dashboard.admin.cluster_init import cluster_file
-from trex_paxos.dashboard.health.evidence.evidence import Evidence, Here, Place, Reception, Reply
-from trex_paxos.dashboard.health.evidence.heard import Clock, Opened, Reported, Tipped
-from trex_paxos.dashboard.health.gather.replies import evidence_of
-from trex_paxos.dashboard.health.show import doctor
-from trex_paxos.dashboard.tui.state.view import View, reduce
+from trex_paxos.dashboard.state.view import View, reduce
+from trex_paxos.health.evidence.evidence import Evidence, Here, Place, Reception, Reply
+from trex_paxos.health.evidence.heard import Clock, Opened, Reported, Tipped
+from trex_paxos.health.gather.replies import evidence_of
+from trex_paxos.health.show import doctor
 
 CLUSTER = parse_cluster(cluster_file("here", ["127.0.0.1"] * 5, tuple(range(20_001, 20_030))))
 VOTERS = CLUSTER.voter_ids

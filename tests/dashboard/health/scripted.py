@@ -10,15 +10,15 @@ from rich.console import Console
 
 from tests.dashboard.health.evidence import asked
 from tests.voters.fake_gateway import FakeCluster
+from trex_paxos.admin.cluster_init import cluster_file
+from trex_paxos.cli import tables
+from trex_paxos.client.driver.connection import unreachable
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.wire.messages import PeerView, Status
-from trex_paxos.dashboard.admin.cluster_init import cluster_file
-from trex_paxos.dashboard.cli import tables
-from trex_paxos.dashboard.health.evidence.evidence import Evidence
-from trex_paxos.dashboard.health.evidence.majority import Health
-from trex_paxos.dashboard.health.show import status_report
-from trex_paxos.voters.driver.connection import unreachable
+from trex_paxos.health.evidence.evidence import Evidence
+from trex_paxos.health.evidence.majority import Health
+from trex_paxos.health.show import status_report
 
 DAY_S = 86_400
 NOW_S = 1_800_000_000

@@ -15,7 +15,11 @@ from hypothesis import strategies as st
 from tests.dashboard import samples
 from tests.dashboard.samples import ELECTION_MS, World, healthy_world
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, ListenerReport
-from trex_paxos.dashboard.health.evidence.heard import (
+from trex_paxos.dashboard import explanations
+from trex_paxos.dashboard.replay import open_replay
+from trex_paxos.dashboard.state.judgement import findings, verdict
+from trex_paxos.dashboard.state.view import View, reduce
+from trex_paxos.health.evidence.heard import (
     LEADER_SILENT_MS,
     VOTER_SILENT_MS,
     Clock,
@@ -24,13 +28,9 @@ from trex_paxos.dashboard.health.evidence.heard import (
     Reported,
     Trouble,
 )
-from trex_paxos.dashboard.health.finding import LEVELS
-from trex_paxos.dashboard.health.judge.leadership import ELECTIONS_MS
-from trex_paxos.dashboard.health.judge.verdict import Verdict
-from trex_paxos.dashboard.tui import explanations
-from trex_paxos.dashboard.tui.replay import open_replay
-from trex_paxos.dashboard.tui.state.judgement import findings, verdict
-from trex_paxos.dashboard.tui.state.view import View, reduce
+from trex_paxos.health.finding import LEVELS
+from trex_paxos.health.judge.leadership import ELECTIONS_MS
+from trex_paxos.health.judge.verdict import Verdict
 
 RUNS = Path(__file__).parents[1] / "recordings"
 SLOW = settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))

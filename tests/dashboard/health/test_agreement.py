@@ -15,11 +15,11 @@ from trex_paxos.core.wire.messages import (
     Overload,
     Waits,
 )
-from trex_paxos.dashboard.health import judge
-from trex_paxos.dashboard.health.judge.rules import RULES
-from trex_paxos.dashboard.health.show import doctor
-from trex_paxos.dashboard.health.show.status_report import status_words
-from trex_paxos.dashboard.tui.state import judgement
+from trex_paxos.dashboard.state import judgement
+from trex_paxos.health import judge
+from trex_paxos.health.judge.rules import RULES
+from trex_paxos.health.show import doctor
+from trex_paxos.health.show.status_report import status_words
 
 SOON_S = NOW_MS // 1000 + 20 * 86_400 + 3_600
 FAULTS = {

@@ -7,8 +7,8 @@ import pytest
 from tests.dashboard.health.evidence import NOW_MS, VOTERS, evidence, replies, said, tip, view
 from tests.dashboard.health.scripted import DAY_S, NOW_S, Cluster
 from trex_paxos.core.wire.messages import EndingCertificate, ListenerReport
-from trex_paxos.dashboard.health.show import doctor
-from trex_paxos.dashboard.tui.state import judgement
+from trex_paxos.dashboard.state import judgement
+from trex_paxos.health.show import doctor
 
 SOON_S = NOW_MS // 1000 + 20 * DAY_S + 3600
 LATE_S = SOON_S + 300 * DAY_S

@@ -2,7 +2,7 @@
 
 from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.core.stream.listener_faults import Fault
-from trex_paxos.dashboard.health.codes import Code
+from trex_paxos.health.codes import Code
 
 
 def test_each_listener_fault_and_each_quota_has_a_code():

@@ -7,10 +7,10 @@ import copy
 import pytest
 
 from tests.dashboard.samples import World, healthy_world
-from trex_paxos.dashboard.health.evidence.heard import Tipped
-from trex_paxos.dashboard.health.evidence.majority import LEARNER
-from trex_paxos.dashboard.tui.state.judgement import findings, verdict
-from trex_paxos.dashboard.tui.widgets.timeline import GLYPHS
+from trex_paxos.dashboard.state.judgement import findings, verdict
+from trex_paxos.dashboard.widgets.timeline import GLYPHS
+from trex_paxos.health.evidence.heard import Tipped
+from trex_paxos.health.evidence.majority import LEARNER
 
 OLD, NEW, NOT_REPORTED = 11, 22, 0
 

@@ -16,10 +16,10 @@ from trex_paxos.core.wire.messages import (
     ListenerReport,
     Overload,
 )
-from trex_paxos.dashboard.health.show import status_report
-from trex_paxos.dashboard.health.show.doctor import ALL_WELL, WRONG
-from trex_paxos.dashboard.tui.explanations import explain_voter
-from trex_paxos.dashboard.tui.state import judgement
+from trex_paxos.dashboard.explanations import explain_voter
+from trex_paxos.dashboard.state import judgement
+from trex_paxos.health.show import status_report
+from trex_paxos.health.show.doctor import ALL_WELL, WRONG
 
 OUTVOTED = {
     **{voter: {"divergence": Divergence(2048, (5,))} for voter in (1, 2, 3, 4)},

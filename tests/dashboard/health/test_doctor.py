@@ -31,6 +31,9 @@ from tests.dashboard.health.evidence import (
     tip,
     view,
 )
+from trex_paxos.admin.authority import make_authority
+from trex_paxos.admin.cluster_init import cluster_file
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.core.request_errors import Unavailable
@@ -41,16 +44,13 @@ from trex_paxos.core.wire.messages import (
     ListenerReport,
     PeerView,
 )
-from trex_paxos.dashboard.admin.authority import make_authority
-from trex_paxos.dashboard.admin.cluster_init import cluster_file
-from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.dashboard.health.evidence.evidence import Place, Reply
-from trex_paxos.dashboard.health.evidence.heard import Clock, Opened, Reported, Tipped
-from trex_paxos.dashboard.health.gather import probes
-from trex_paxos.dashboard.health.show import doctor, status_report
-from trex_paxos.dashboard.health.show.doctor import ALL_WELL, NO_LEADER, WRONG
-from trex_paxos.dashboard.tui.state import judgement
-from trex_paxos.dashboard.tui.state.view import View, reduce
+from trex_paxos.dashboard.state import judgement
+from trex_paxos.dashboard.state.view import View, reduce
+from trex_paxos.health.evidence.evidence import Place, Reply
+from trex_paxos.health.evidence.heard import Clock, Opened, Reported, Tipped
+from trex_paxos.health.gather import probes
+from trex_paxos.health.show import doctor, status_report
+from trex_paxos.health.show.doctor import ALL_WELL, NO_LEADER, WRONG
 from trex_paxos.listeners.source.multicast import RECEIVE_BUFFER_BYTES
 from trex_paxos.runtime.net import resolver
 

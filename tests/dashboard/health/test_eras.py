@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from tests.dashboard.samples import Peer, World, healthy_world
-from trex_paxos.dashboard.health.evidence.heard import Tipped
-from trex_paxos.dashboard.health.evidence.heartbeats import known_from
-from trex_paxos.dashboard.health.evidence.majority import LEARNER, judge
-from trex_paxos.dashboard.tui.explanations import explain_voter
-from trex_paxos.dashboard.tui.state.judgement import findings, verdict
+from trex_paxos.dashboard.explanations import explain_voter
+from trex_paxos.dashboard.state.judgement import findings, verdict
+from trex_paxos.health.evidence.heard import Tipped
+from trex_paxos.health.evidence.heartbeats import known_from
+from trex_paxos.health.evidence.majority import LEARNER, judge
 
 
 def advice(world: World, voter: int) -> str:

@@ -9,8 +9,7 @@ from tests.dashboard.samples import fold, healthy, healthy_world
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.marks import Marks, with_marks
 from trex_paxos.core.wire.messages import Ballot
-from trex_paxos.dashboard.health.evidence.heard import Clock, LogLine
-from trex_paxos.dashboard.tui.state.event_log import (
+from trex_paxos.dashboard.state.event_log import (
     DROPPED,
     FOLD_GAP_MS,
     LOG_MAX,
@@ -18,8 +17,9 @@ from trex_paxos.dashboard.tui.state.event_log import (
     folded,
     inserted,
 )
-from trex_paxos.dashboard.tui.state.member_moves import Cause, MemberMoved, moved
-from trex_paxos.dashboard.tui.state.past import PastAwaited, PastRead, with_past
+from trex_paxos.dashboard.state.member_moves import Cause, MemberMoved, moved
+from trex_paxos.dashboard.state.past import PastAwaited, PastRead, with_past
+from trex_paxos.health.evidence.heard import Clock, LogLine
 
 LEADS = LogLine(2, "good", "voter 2", "leads")
 PLAIN = Member("m", None, "a", 1, "up", {}, None, 0, 1, 1)

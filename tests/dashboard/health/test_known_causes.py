@@ -20,13 +20,13 @@ from tests.dashboard.health.evidence import (
     tip,
     view,
 )
+from trex_paxos.admin.cluster_init import init_cluster
 from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.wire.messages import NO_BALLOT, Era, Eras, PeerView, Seat
-from trex_paxos.dashboard.admin.cluster_init import init_cluster
-from trex_paxos.dashboard.health.evidence.evidence import Reply
-from trex_paxos.dashboard.health.gather.replies import reply_of
-from trex_paxos.dashboard.health.show import doctor
-from trex_paxos.dashboard.health.show.status_report import status_json, status_words
+from trex_paxos.health.evidence.evidence import Reply
+from trex_paxos.health.gather.replies import reply_of
+from trex_paxos.health.show import doctor
+from trex_paxos.health.show.status_report import status_json, status_words
 from trex_paxos.runtime.credentials import tls_trouble
 
 DAY_MS = 86_400_000

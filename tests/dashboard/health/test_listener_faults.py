@@ -4,11 +4,11 @@ import pytest
 from msgspec.structs import replace
 
 from tests.core.stream.test_listener_faults import WELL
-from trex_paxos.dashboard.health.evidence.evidence import Evidence
-from trex_paxos.dashboard.health.evidence.heard import Followed, ListenerView, lag_slots
-from trex_paxos.dashboard.health.judge.listeners import troubles
-from trex_paxos.dashboard.tui.state.view import View
-from trex_paxos.dashboard.tui.tabs.listeners import standing
+from trex_paxos.dashboard.state.view import View
+from trex_paxos.dashboard.tabs.listeners import standing
+from trex_paxos.health.evidence.evidence import Evidence
+from trex_paxos.health.evidence.heard import Followed, ListenerView, lag_slots
+from trex_paxos.health.judge.listeners import troubles
 
 
 class AtSlot50(View):

@@ -6,7 +6,7 @@ import time
 
 from tests.core.access.test_issuers import rules_of
 from tests.outside import DAY_S, authority
-from trex_paxos.dashboard.health.judge.certificates import missing_roots
+from trex_paxos.health.judge.certificates import missing_roots
 
 
 def test_only_a_later_and_recent_root_beside_the_same_roots_is_missed():

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from tests.dashboard.health.evidence import HERE, evidence
 from tests.waiting import until
-from trex_paxos.dashboard.health.evidence.evidence import Neighbours
-from trex_paxos.dashboard.health.gather import neighbours
-from trex_paxos.dashboard.health.show import doctor
+from trex_paxos.health.evidence.evidence import Neighbours
+from trex_paxos.health.gather import neighbours
+from trex_paxos.health.show import doctor
 
 LIMITS_PAGE = Path(__file__).parents[3] / "docs/limits.md"
 on_a_host = pytest.mark.skipif(
@@ -70,7 +70,7 @@ def test_a_family_without_a_table_is_left_out(monkeypatch):
 
 COUNT_ENTRIES = """
 import socket, subprocess
-from trex_paxos.dashboard.health.gather.neighbours import _exempt
+from trex_paxos.health.gather.neighbours import _exempt
 # Without a carrier, the kernel soon flushes the entries that are not permanent.
 commands = ["link add one up type veth peer name two", "link set two up"]
 for host in range(900):  # more than fit into one answer of the kernel

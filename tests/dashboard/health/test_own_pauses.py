@@ -13,12 +13,12 @@ from tests.credentials import folder
 from tests.dashboard.health.scripted import Cluster
 from tests.dashboard.samples import World
 from tests.voters.fake_gateway import FakeCluster
-from trex_paxos.dashboard.health.evidence.heard import Clock, Paused, Reported, Tipped
-from trex_paxos.dashboard.health.gather import own_pauses, probes
-from trex_paxos.dashboard.health.judge.rules import apply_rules
-from trex_paxos.dashboard.tui import feed
-from trex_paxos.dashboard.tui.state.judgement import findings, verdict
-from trex_paxos.dashboard.tui.tabs.overview import voter_cells
+from trex_paxos.dashboard import feed
+from trex_paxos.dashboard.state.judgement import findings, verdict
+from trex_paxos.dashboard.tabs.overview import voter_cells
+from trex_paxos.health.evidence.heard import Clock, Paused, Reported, Tipped
+from trex_paxos.health.gather import own_pauses, probes
+from trex_paxos.health.judge.rules import apply_rules
 
 # --- the dashboard --------------------------------------------------------------------------------
 

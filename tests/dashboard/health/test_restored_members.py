@@ -5,9 +5,9 @@ from tests.render.test_restored_rings import stopped
 from tests.render.test_template import member
 from trex_paxos.core.metadata.rings.specs import RingSpec, RingSpecs
 from trex_paxos.core.wire.messages import MemberTrouble
-from trex_paxos.dashboard.health.evidence.evidence import MembersRead
-from trex_paxos.dashboard.health.evidence.ring_counts import count_rings
-from trex_paxos.dashboard.health.show import doctor
+from trex_paxos.health.evidence.evidence import MembersRead
+from trex_paxos.health.evidence.ring_counts import count_rings
+from trex_paxos.health.show import doctor
 
 
 def test_each_ring_is_named_once():

@@ -8,11 +8,11 @@ import pytest
 
 from tests.credentials import folder, papers
 from tests.voters.fake_gateway import FakeCluster
+from trex_paxos.client import connect
 from trex_paxos.core.access import REVOKED_KEY, revoked_text
-from trex_paxos.dashboard.health.gather.replies import evidence_of
-from trex_paxos.dashboard.health.gather.revoked import REFUSED, revoked_voters
-from trex_paxos.dashboard.health.show import status_report
-from trex_paxos.voters.client import connect
+from trex_paxos.health.gather.replies import evidence_of
+from trex_paxos.health.gather.revoked import REFUSED, revoked_voters
+from trex_paxos.health.show import status_report
 
 pytestmark = pytest.mark.anyio
 

@@ -10,12 +10,12 @@ from tests.member_conditions import marked
 from trex_paxos.core.metadata.commands import MemberLeave, MemberUpdate
 from trex_paxos.core.monitoring.members import RECENT_MS, MemberRecord, Trouble
 from trex_paxos.core.wire.messages import MemberTrouble
-from trex_paxos.dashboard.health.evidence.evidence import MembersRead
-from trex_paxos.dashboard.health.evidence.ring_counts import count_rings
-from trex_paxos.dashboard.health.evidence.ring_verdict import RingVerdicts
-from trex_paxos.dashboard.tui.state.judgement import verdict
-from trex_paxos.dashboard.tui.state.member_moves import Cause, moved
-from trex_paxos.dashboard.tui.state.view import RingsRead, reduce
+from trex_paxos.dashboard.state.judgement import verdict
+from trex_paxos.dashboard.state.member_moves import Cause, moved
+from trex_paxos.dashboard.state.view import RingsRead, reduce
+from trex_paxos.health.evidence.evidence import MembersRead
+from trex_paxos.health.evidence.ring_counts import count_rings
+from trex_paxos.health.evidence.ring_verdict import RingVerdicts
 
 FLEET = services(12)
 LEADS = "oter 2 leads, and the cluster can lose 2 voters"

@@ -7,10 +7,10 @@ import pytest
 from tests.core.metadata.nodes.logs import NodeLog
 from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.core.metadata.plans import failure_key
-from trex_paxos.dashboard.health.evidence.ring_report import RingReport
-from trex_paxos.dashboard.health.evidence.ring_sentences import percent
-from trex_paxos.dashboard.health.gather.ring_probe import active_rings, read_report
-from trex_paxos.dashboard.health.judge.ring_words import LONG_MS, findings, member_rows
+from trex_paxos.health.evidence.ring_report import RingReport
+from trex_paxos.health.evidence.ring_sentences import percent
+from trex_paxos.health.gather.ring_probe import active_rings, read_report
+from trex_paxos.health.judge.ring_words import LONG_MS, findings, member_rows
 from trex_paxos.testing import open_cluster
 
 

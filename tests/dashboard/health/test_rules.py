@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot
-from trex_paxos.dashboard.health.evidence.majority import GREETING_MS, LINK_MS, Health, Known, judge
+from trex_paxos.health.evidence.majority import GREETING_MS, LINK_MS, Health, Known, judge
 
 WELL, DEAD, FULL, STARTING, ENDED, BEHIND, MUTE = (
     "well", "dead", "full", "starting", "certificate ended", "behind", "does not answer",

@@ -1,7 +1,7 @@
 """Which voter is blamed for a slow disk."""
 
 from tests.dashboard.samples import healthy_world
-from trex_paxos.dashboard.tui.state.judgement import findings
+from trex_paxos.dashboard.state.judgement import findings
 
 
 def blamed(*syncs_ms):

@@ -4,8 +4,8 @@ import pytest
 
 from tests.dashboard.health.evidence import LEADER, VOTERS, asked, said, status, tip, view
 from trex_paxos.core.wire.messages import Waits
-from trex_paxos.dashboard.health.show.status_report import status_words
-from trex_paxos.dashboard.tui.state import judgement
+from trex_paxos.dashboard.state import judgement
+from trex_paxos.health.show.status_report import status_words
 
 FOLLOWERS = [voter for voter in VOTERS if voter != LEADER]
 

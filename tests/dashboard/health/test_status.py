@@ -8,11 +8,11 @@ import pytest
 from tests.credentials import folder
 from tests.dashboard.health.scripted import DAY_S, NOW_S, Cluster
 from tests.voters.fake_gateway import FakeCluster
+from trex_paxos.cli.commands import voters
 from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.wire.messages import Ballot, Era, Eras, Seat, Status
-from trex_paxos.dashboard.cli.commands import voters
-from trex_paxos.dashboard.health.gather.replies import silence_of
-from trex_paxos.dashboard.health.show import status_report
+from trex_paxos.health.gather.replies import silence_of
+from trex_paxos.health.show import status_report
 from trex_paxos.voters import connect
 
 FULL = {"free_bytes": 1 << 20}

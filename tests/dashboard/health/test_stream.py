@@ -7,9 +7,9 @@ import pytest
 from typer.testing import CliRunner
 
 from tests.dashboard.health.evidence import CLUSTER, VOTERS, evidence, said, tip, view
+from trex_paxos.cli import __main__ as cli
 from trex_paxos.core.cluster import parse_cluster
-from trex_paxos.dashboard.cli import __main__ as cli
-from trex_paxos.dashboard.health.show.doctor import ALL_WELL, WRONG
+from trex_paxos.health.show.doctor import ALL_WELL, WRONG
 
 WAY = "unicast through voter 2"
 

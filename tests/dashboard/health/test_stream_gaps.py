@@ -7,7 +7,8 @@ from tests.dashboard.samples import healthy_world
 from tests.dashboard.tui.services import sees
 from tests.dashboard.tui.staging import staged
 from trex_paxos.core.wire.messages import ListenerDigest, ListenerSeen
-from trex_paxos.dashboard.health.evidence.heard import (
+from trex_paxos.dashboard.state.judgement import verdict
+from trex_paxos.health.evidence.heard import (
     HERE_SILENT_MS,
     LEADER_SILENT_MS,
     Answered,
@@ -15,7 +16,6 @@ from trex_paxos.dashboard.health.evidence.heard import (
     Reported,
     replaced_listeners,
 )
-from trex_paxos.dashboard.tui.state.judgement import verdict
 
 
 def verdicts(world, ms):

@@ -22,25 +22,25 @@ from tests.dashboard.health.evidence import (
 from trex_paxos.core.credentials import CERTIFICATE_WARN_S
 from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.core.wire.messages import Ballot, ListenerReport, Overflow
-from trex_paxos.dashboard.health.evidence.evidence import Place, Reply
-from trex_paxos.dashboard.health.evidence.heard import Opened, Span
-from trex_paxos.dashboard.health.evidence.known_causes import CLOCK_APART_MS
-from trex_paxos.dashboard.health.evidence.majority import RENEW
-from trex_paxos.dashboard.health.judge import feature_levels
-from trex_paxos.dashboard.health.judge.certificates import own_ends
-from trex_paxos.dashboard.health.judge.disks import (
+from trex_paxos.dashboard.state import judgement
+from trex_paxos.dashboard.state.view import View, reduce
+from trex_paxos.health.evidence.evidence import Place, Reply
+from trex_paxos.health.evidence.heard import Opened, Span
+from trex_paxos.health.evidence.known_causes import CLOCK_APART_MS
+from trex_paxos.health.evidence.majority import RENEW
+from trex_paxos.health.judge import feature_levels
+from trex_paxos.health.judge.certificates import own_ends
+from trex_paxos.health.judge.disks import (
     FREE_BYTES_LOW,
     FREE_TIMES,
     SYNC_ODD_US,
     SYNC_SLOW_US,
 )
-from trex_paxos.dashboard.health.judge.leadership import ELECTIONS_MS, LEADERS_OFTEN
-from trex_paxos.dashboard.health.judge.replicas import QUOTA_PERCENT, quotas
-from trex_paxos.dashboard.health.judge.verdict import noteworthy
-from trex_paxos.dashboard.health.show import doctor, status_report
-from trex_paxos.dashboard.health.show.doctor import ALL_WELL, WRONG
-from trex_paxos.dashboard.tui.state import judgement
-from trex_paxos.dashboard.tui.state.view import View, reduce
+from trex_paxos.health.judge.leadership import ELECTIONS_MS, LEADERS_OFTEN
+from trex_paxos.health.judge.replicas import QUOTA_PERCENT, quotas
+from trex_paxos.health.judge.verdict import noteworthy
+from trex_paxos.health.show import doctor, status_report
+from trex_paxos.health.show.doctor import ALL_WELL, WRONG
 
 MIB = 1 << 20
 LEAST = CLUSTER.journal.free_bytes_min
@@ -241,7 +241,7 @@ def test_the_alerts_have_the_same_thresholds():
 
 
 def test_the_status_loads_nothing_of_the_doctor_or_the_dashboard():
-    code = "import sys, trex_paxos.dashboard.health.show.status_report;print(*sys.modules)"
+    code = "import sys, trex_paxos.health.show.status_report;print(*sys.modules)"
     ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     heavy = {f"trex_paxos.{each}" for each in ("dashboard.tui", "listeners", "voters.server")}
     assert not set(ran.stdout.split()) & {*heavy, "textual", "duckdb"}

@@ -10,10 +10,10 @@ from tests.dashboard.samples import healthy_world, no_quorum
 from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.maps import Map
 from trex_paxos.core.stream.roster import Roster
-from trex_paxos.dashboard.health.evidence.known_causes import VOTERS_FIRST
-from trex_paxos.dashboard.health.show.status_report import status_words
-from trex_paxos.dashboard.tui.explanations import explain_listener, explain_voter
-from trex_paxos.dashboard.tui.state.judgement import copy_age, findings, verdict
+from trex_paxos.dashboard.explanations import explain_listener, explain_voter
+from trex_paxos.dashboard.state.judgement import copy_age, findings, verdict
+from trex_paxos.health.evidence.known_causes import VOTERS_FIRST
+from trex_paxos.health.show.status_report import status_words
 
 LEADS = "oter 2 leads, and the cluster can lose 2 voters"
 

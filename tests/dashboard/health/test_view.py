@@ -22,8 +22,21 @@ from trex_paxos.core.wire.messages import (
     Transition,
     VoterDigest,
 )
-from trex_paxos.dashboard.health.evidence import heard as views
-from trex_paxos.dashboard.health.evidence.heard import (
+from trex_paxos.dashboard.state.event_log import LOG_MAX, folded
+from trex_paxos.dashboard.state.member_moves import MemberMoved
+from trex_paxos.dashboard.state.view import (
+    SECONDS_MAX,
+    SLOTS_MAX,
+    Did,
+    Event,
+    Fixed,
+    Jumped,
+    SlotSeen,
+    View,
+    reduce,
+)
+from trex_paxos.health.evidence import heard as views
+from trex_paxos.health.evidence.heard import (
     FORGET_MS,
     LEADER_SILENT_MS,
     LISTENERS_MAX,
@@ -37,19 +50,6 @@ from trex_paxos.dashboard.health.evidence.heard import (
     Reported,
     Tipped,
     Trouble,
-)
-from trex_paxos.dashboard.tui.state.event_log import LOG_MAX, folded
-from trex_paxos.dashboard.tui.state.member_moves import MemberMoved
-from trex_paxos.dashboard.tui.state.view import (
-    SECONDS_MAX,
-    SLOTS_MAX,
-    Did,
-    Event,
-    Fixed,
-    Jumped,
-    SlotSeen,
-    View,
-    reduce,
 )
 
 REPORT = ListenerReport("cache-1", 7, 900, 880, 900, 0, True, 0, 0, 0, 0, 50, "0.1.0")

@@ -1,6 +1,6 @@
 """One row of a trace of machine events, parsed without a file."""
 
-from trex_paxos.dashboard.importers.machine_events import Event, _event, _fields
+from trex_paxos.cli.importers.machine_events import Event, _event, _fields
 
 
 def row_command(line: bytes) -> Event:

@@ -14,6 +14,8 @@ from tests.credentials import folder
 from tests.voters.fake_gateway import Do, FakeCluster
 from tests.voters.here import SOON_S
 from trex_paxos import read_cluster
+from trex_paxos.cli.importers.common import ImportRefusedError, ImportStoppedError
+from trex_paxos.cli.importers.conftool import examine, import_history
 from trex_paxos.core.metadata.commands import (
     BytesPut,
     ConfigDelete,
@@ -26,8 +28,6 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.wire.messages import RefusalReason
-from trex_paxos.dashboard.importers.common import ImportRefusedError, ImportStoppedError
-from trex_paxos.dashboard.importers.conftool import examine, import_history
 from trex_paxos.testing import open_cluster
 
 pytestmark = pytest.mark.anyio

@@ -20,6 +20,9 @@ import pytest
 from tests.credentials import folder
 from tests.dashboard.importers.rows import row_command
 from tests.voters.fake_gateway import Do, FakeCluster
+from trex_paxos.cli.importers import machine_events
+from trex_paxos.cli.importers.common import ImportRefusedError, ImportStoppedError
+from trex_paxos.cli.importers.machine_events import commands, examine, import_file
 from trex_paxos.core.metadata.commands import (
     BytesPut,
     ConfigList,
@@ -34,9 +37,6 @@ from trex_paxos.core.metadata.commands import (
     encode_command,
 )
 from trex_paxos.core.wire.messages import Kind, RefusalReason
-from trex_paxos.dashboard.importers import machine_events
-from trex_paxos.dashboard.importers.common import ImportRefusedError, ImportStoppedError
-from trex_paxos.dashboard.importers.machine_events import commands, examine, import_file
 from trex_paxos.voters import open_driver
 
 pytestmark = pytest.mark.anyio
@@ -246,7 +246,7 @@ async def test_an_import_that_another_has_finished_meanwhile_is_done(few, monkey
             async with open_driver(*args, **kwargs) as driver:
                 yield driver
 
-        monkeypatch.setattr("trex_paxos.dashboard.importers.machine_events.open_driver", overtaken)
+        monkeypatch.setattr("trex_paxos.cli.importers.machine_events.open_driver", overtaken)
         imported, told = await run_import(fake, few)
         assert told[-1] == (imported.rows, imported.rows)
         assert members_only(fake) == expected(few)

@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from tests.command import Ran
+from trex_paxos.cli.commands.config import config_app
 from trex_paxos.core.metadata.commands import LevelRaise, encode_command, text_or_bytes
-from trex_paxos.dashboard.cli.commands.config import config_app
 from trex_paxos.voters import do
 
 config = functools.partial(Ran, app=config_app)

@@ -22,15 +22,15 @@ from tests.dashboard.keyfiles.keys import (
 )
 from tests.dashboard.keyfiles.test_formats import EXPORTS
 from tests.voters.fake_gateway import Do
+from trex_paxos.cli.common import REFUSED, UNKNOWN, USAGE
+from trex_paxos.cli.keyfiles import bulk
+from trex_paxos.client import connect
 from trex_paxos.core.metadata import commands
 from trex_paxos.core.metadata.commands import (
     BytesEntry,
     ConfigEntry,
 )
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, Kind
-from trex_paxos.dashboard.cli.common import REFUSED, UNKNOWN, USAGE
-from trex_paxos.dashboard.keyfiles import bulk
-from trex_paxos.voters.client import connect
 
 NOTES = {"trex/revoked": "1f", "import/0123456789abcdef": "done 7", "ring-plans/a": "{}"}
 RING = {"ring/spread": "none"}

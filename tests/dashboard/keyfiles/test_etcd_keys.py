@@ -10,11 +10,11 @@ import pytest
 
 from tests.dashboard.clusters import fake, portal  # noqa: F401
 from tests.dashboard.keyfiles.keys import config, put, raised_to, stored
+from trex_paxos.cli.common import REFUSED
+from trex_paxos.cli.keyfiles import bulk
 from trex_paxos.core.metadata.commands import AliasedLease, Lease, encode_command, entry_of
 from trex_paxos.core.metadata.kv.commands import KvDelete, KvPut
-from trex_paxos.dashboard.cli.common import REFUSED
-from trex_paxos.dashboard.fmt import plain
-from trex_paxos.dashboard.keyfiles import bulk
+from trex_paxos.health.fmt import plain
 
 LARGE = 3 << 19
 KEYS = {b"a\0b": b"\0", b"\xff" * 1024: b"text", b"\xfe": b"\xfe", b"large": b"\xff" * LARGE}

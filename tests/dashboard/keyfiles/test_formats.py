@@ -9,9 +9,9 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from trex_paxos.cli.keyfiles import consul_etcd, formats
+from trex_paxos.cli.keyfiles.formats import FileFaultError
 from trex_paxos.core.metadata.commands import text_or_bytes
-from trex_paxos.dashboard.keyfiles import consul_etcd, formats
-from trex_paxos.dashboard.keyfiles.formats import FileFaultError
 from trex_paxos.runtime.files import text_of
 
 EXPORTS = Path(__file__).parents[1] / "exports"

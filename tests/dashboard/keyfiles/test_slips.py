@@ -12,9 +12,9 @@ import pytest
 from tests.command import Ran, trex
 from tests.dashboard.clusters import fake, portal  # noqa: F401
 from tests.dashboard.keyfiles.keys import config, file, put, stored  # noqa: F401
-from trex_paxos.dashboard.cli.common import REFUSED, USAGE
-from trex_paxos.dashboard.keyfiles import formats
-from trex_paxos.dashboard.keyfiles.formats import FileFaultError
+from trex_paxos.cli.common import REFUSED, USAGE
+from trex_paxos.cli.keyfiles import formats
+from trex_paxos.cli.keyfiles.formats import FileFaultError
 
 
 @pytest.mark.parametrize("piped", [b"", b"\n", b"\r\n"])

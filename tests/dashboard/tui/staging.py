@@ -11,9 +11,9 @@ from tests.dashboard.pictures import screen_text
 from trex_paxos.core.metadata.commands import MemberJoin, encode_command
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
-from trex_paxos.dashboard.tui.app import DashApp
-from trex_paxos.dashboard.tui.widgets.lines import Lines
-from trex_paxos.dashboard.tui.widgets.rows import RowTable
+from trex_paxos.dashboard.app import DashApp
+from trex_paxos.dashboard.widgets.lines import Lines
+from trex_paxos.dashboard.widgets.rows import RowTable
 
 
 class Stage:

@@ -17,18 +17,18 @@ from tests.dashboard.health.evidence import view as heard
 from tests.dashboard.tui.staging import settled, staged
 from tests.listeners.nodes import NodeFeed
 from trex_paxos.core.request_errors import NoQuorum
-from trex_paxos.dashboard.health.evidence.heard import Clock, Opened, Trouble
-from trex_paxos.dashboard.health.finding import SIGNS
-from trex_paxos.dashboard.health.judge.verdict import Verdict
-from trex_paxos.dashboard.tui import actions, explanations
-from trex_paxos.dashboard.tui.actions import HandOverAction, TakeSnapshot
-from trex_paxos.dashboard.tui.app import A_RECORDING, READ_ONLY, DashApp, run
-from trex_paxos.dashboard.tui.state import judgement
-from trex_paxos.dashboard.tui.widgets.confirm import Choice, Options
-from trex_paxos.dashboard.tui.widgets.explain import GoTo, Words, plain, subject_of
-from trex_paxos.dashboard.tui.widgets.header import Tabs, Top
-from trex_paxos.dashboard.tui.widgets.lines import STYLES, look
-from trex_paxos.dashboard.tui.widgets.pane import Subject
+from trex_paxos.dashboard import actions, explanations
+from trex_paxos.dashboard.actions import HandOverAction, TakeSnapshot
+from trex_paxos.dashboard.app import A_RECORDING, READ_ONLY, DashApp, run
+from trex_paxos.dashboard.state import judgement
+from trex_paxos.dashboard.widgets.confirm import Choice, Options
+from trex_paxos.dashboard.widgets.explain import GoTo, Words, plain, subject_of
+from trex_paxos.dashboard.widgets.header import Tabs, Top
+from trex_paxos.dashboard.widgets.lines import STYLES, look
+from trex_paxos.dashboard.widgets.pane import Subject
+from trex_paxos.health.evidence.heard import Clock, Opened, Trouble
+from trex_paxos.health.finding import SIGNS
+from trex_paxos.health.judge.verdict import Verdict
 
 # --- opening and leaving --------------------------------------------------------------------------
 
@@ -651,7 +651,7 @@ async def test_actions_are_what_the_client_is_asked_for(monkeypatch):
 
 
 def test_every_binding_of_the_frame_is_told_in_the_help():
-    from trex_paxos.dashboard.tui.app import KEYS
+    from trex_paxos.dashboard.app import KEYS
 
     for key in ("1", "e", "?", "g", "h", "s", "space", "q", "ctrl+p"):
         assert key in KEYS

@@ -6,10 +6,10 @@ import anyio
 import pytest
 from textual.app import App
 
-from trex_paxos.dashboard.tui.tabs.sql import Questions
-from trex_paxos.dashboard.tui.widgets import explain
-from trex_paxos.dashboard.tui.widgets.confirm import Choice
-from trex_paxos.dashboard.tui.widgets.explain import GoTo, Words
+from trex_paxos.dashboard.tabs.sql import Questions
+from trex_paxos.dashboard.widgets import explain
+from trex_paxos.dashboard.widgets.confirm import Choice
+from trex_paxos.dashboard.widgets.explain import GoTo, Words
 
 pytestmark = pytest.mark.anyio
 

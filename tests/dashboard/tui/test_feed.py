@@ -38,7 +38,23 @@ from trex_paxos.core.wire.messages import (
     Value,
     encode_value,
 )
-from trex_paxos.dashboard.health.evidence.heard import (
+from trex_paxos.dashboard import feed as feeds
+from trex_paxos.dashboard import member_watch, past_events
+from trex_paxos.dashboard import recording as recordings
+from trex_paxos.dashboard.feed import PENDING_MAX, Feed, last_state, open_feed
+from trex_paxos.dashboard.main import _live, default_name
+from trex_paxos.dashboard.recording import (
+    EventFrame,
+    Header,
+    Recorder,
+    Recording,
+    RecordingError,
+)
+from trex_paxos.dashboard.replay import GRID_MS, SPEED_MAX, open_replay
+from trex_paxos.dashboard.state.member_moves import MemberMoved
+from trex_paxos.dashboard.state.past import PastRead
+from trex_paxos.dashboard.state.view import SLOTS_MAX, Did, Event, Fixed, Jumped
+from trex_paxos.health.evidence.heard import (
     Clock,
     Followed,
     Opened,
@@ -48,22 +64,6 @@ from trex_paxos.dashboard.health.evidence.heard import (
     Tipped,
     Trouble,
 )
-from trex_paxos.dashboard.tui import feed as feeds
-from trex_paxos.dashboard.tui import member_watch, past_events
-from trex_paxos.dashboard.tui import recording as recordings
-from trex_paxos.dashboard.tui.feed import PENDING_MAX, Feed, last_state, open_feed
-from trex_paxos.dashboard.tui.main import _live, default_name
-from trex_paxos.dashboard.tui.recording import (
-    EventFrame,
-    Header,
-    Recorder,
-    Recording,
-    RecordingError,
-)
-from trex_paxos.dashboard.tui.replay import GRID_MS, SPEED_MAX, open_replay
-from trex_paxos.dashboard.tui.state.member_moves import MemberMoved
-from trex_paxos.dashboard.tui.state.past import PastRead
-from trex_paxos.dashboard.tui.state.view import SLOTS_MAX, Did, Event, Fixed, Jumped
 from trex_paxos.listeners.listener import replica_of
 from trex_paxos.listeners.source.network import SourceError
 

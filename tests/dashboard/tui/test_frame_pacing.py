@@ -5,8 +5,8 @@ from __future__ import annotations
 from textual import events
 
 from tests.dashboard.tui.staging import settled, staged
-from trex_paxos.dashboard.tui import app as app_module
-from trex_paxos.dashboard.tui.frame_pacing import LATE_S, LOST_S, QUESTION, Delay
+from trex_paxos.dashboard import app as app_module
+from trex_paxos.dashboard.frame_pacing import LATE_S, LOST_S, QUESTION, Delay
 
 
 def test_a_terminal_that_never_answers_is_taken_for_a_quick_one():

@@ -7,8 +7,8 @@ from rich.cells import cell_len
 
 from tests.work import Work
 from trex_paxos.core.metadata.ordered import Ordered
-from trex_paxos.dashboard.tui.key_tree import STEP_KEYS, KeySearch, KeyTree, Spot
-from trex_paxos.dashboard.tui.key_values import SHOWN_MAX, key_lines, value_lines
+from trex_paxos.dashboard.key_tree import STEP_KEYS, KeySearch, KeyTree, Spot
+from trex_paxos.dashboard.key_values import SHOWN_MAX, key_lines, value_lines
 
 SHAPES = {
     "flat": lambda at: f"app/{at:06}",

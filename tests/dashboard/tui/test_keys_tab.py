@@ -22,13 +22,13 @@ from trex_paxos.core.metadata.commands import (
     LeaseGrant,
 )
 from trex_paxos.core.metadata.state import EMPTY, state_of
-from trex_paxos.dashboard.tui.app import DashApp
-from trex_paxos.dashboard.tui.key_history import VERSIONS_MAX, read_past, read_written
-from trex_paxos.dashboard.tui.replay import open_replay
-from trex_paxos.dashboard.tui.tabs import key_detail
-from trex_paxos.dashboard.tui.tabs.keys import KeysPane, KeyTable
-from trex_paxos.dashboard.tui.widgets.pane import Subject
-from trex_paxos.dashboard.tui.widgets.rows import fitted
+from trex_paxos.dashboard.app import DashApp
+from trex_paxos.dashboard.key_history import VERSIONS_MAX, read_past, read_written
+from trex_paxos.dashboard.replay import open_replay
+from trex_paxos.dashboard.tabs import key_detail
+from trex_paxos.dashboard.tabs.keys import KeysPane, KeyTable
+from trex_paxos.dashboard.widgets.pane import Subject
+from trex_paxos.dashboard.widgets.rows import fitted
 from trex_paxos.listeners.sql.queries import QueryResult, SqlDeadlineError, SqlError, SqlMemoryError
 from trex_paxos.testing import open_cluster
 

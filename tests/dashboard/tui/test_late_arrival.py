@@ -9,12 +9,12 @@ from tests.dashboard.pictures import screen_text
 from tests.dashboard.tui.staging import Stage
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.wire.messages import Ballot
-from trex_paxos.dashboard.fmt import moment
-from trex_paxos.dashboard.health.evidence.heard import LogLine
-from trex_paxos.dashboard.tui.state.member_moves import Cause, moved
-from trex_paxos.dashboard.tui.state.past import PastRead
-from trex_paxos.dashboard.tui.state.view import Did, reduce
-from trex_paxos.dashboard.tui.widgets.eventlog import EventLog, event_lines
+from trex_paxos.dashboard.state.member_moves import Cause, moved
+from trex_paxos.dashboard.state.past import PastRead
+from trex_paxos.dashboard.state.view import Did, reduce
+from trex_paxos.dashboard.widgets.eventlog import EventLog, event_lines
+from trex_paxos.health.evidence.heard import LogLine
+from trex_paxos.health.fmt import moment
 
 
 async def test_the_dead_zone_and_the_new_leader_are_in_sight_and_the_members_can_be_listed():

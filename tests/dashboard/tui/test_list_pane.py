@@ -7,10 +7,10 @@ from typing import ClassVar
 from textual import on
 from textual.app import App
 
-from trex_paxos.dashboard.tui.tabs.list_pane import ListPane
-from trex_paxos.dashboard.tui.widgets.columns import Column
-from trex_paxos.dashboard.tui.widgets.rows import RowTable
-from trex_paxos.dashboard.tui.widgets.table import CursorTable
+from trex_paxos.dashboard.tabs.list_pane import ListPane
+from trex_paxos.dashboard.widgets.columns import Column
+from trex_paxos.dashboard.widgets.rows import RowTable
+from trex_paxos.dashboard.widgets.table import CursorTable
 
 
 class Numbers(ListPane):

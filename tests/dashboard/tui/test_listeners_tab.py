@@ -17,17 +17,17 @@ from trex_paxos.core.wire.messages import (
     StreamTip,
     VoterDigest,
 )
-from trex_paxos.dashboard.health.evidence.heard import ListenerView, VoterView, listener_silent_ms
-from trex_paxos.dashboard.tui.state.view import View
-from trex_paxos.dashboard.tui.tabs.listeners import (
+from trex_paxos.dashboard.state.view import View
+from trex_paxos.dashboard.tabs.listeners import (
     MAP_LISTENERS,
     HeatMap,
     ListenersPane,
     ordered,
     standing,
 )
-from trex_paxos.dashboard.tui.widgets.pane import Subject
-from trex_paxos.dashboard.tui.widgets.rows import RowTable
+from trex_paxos.dashboard.widgets.pane import Subject
+from trex_paxos.dashboard.widgets.rows import RowTable
+from trex_paxos.health.evidence.heard import ListenerView, VoterView, listener_silent_ms
 
 NOW_MS = 1_000_000
 

@@ -7,10 +7,10 @@ from tests.dashboard.stage import on_stage, shown
 from tests.dashboard.tui.staging import after
 from trex_paxos.core.metadata.commands import ClaimEnd, ClaimPut, LeaseGrant
 from trex_paxos.core.metadata.state import EMPTY
-from trex_paxos.dashboard.tui.state.view import View
-from trex_paxos.dashboard.tui.tabs.locks import NO_HOLDERS, LocksPane
-from trex_paxos.dashboard.tui.widgets.pane import Subject
-from trex_paxos.dashboard.tui.widgets.rows import RowTable
+from trex_paxos.dashboard.state.view import View
+from trex_paxos.dashboard.tabs.locks import NO_HOLDERS, LocksPane
+from trex_paxos.dashboard.widgets.pane import Subject
+from trex_paxos.dashboard.widgets.rows import RowTable
 
 pytestmark = pytest.mark.anyio
 

@@ -10,28 +10,28 @@ from tests.dashboard import samples
 from tests.dashboard.stage import on_stage, shown
 from tests.work import Work
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, Seat, StreamTip, VoterDigest, Waits
-from trex_paxos.dashboard.health.evidence.heard import Clock, LogLine, Span, VoterView
-from trex_paxos.dashboard.health.evidence.ring_counts import RingCount
-from trex_paxos.dashboard.tui.state.view import Second, SlotSeen, View, reduce
-from trex_paxos.dashboard.tui.tabs.overview import COLUMNS, Overview, VotersTable, voter_cells
-from trex_paxos.dashboard.tui.widgets.eventlog import (
+from trex_paxos.dashboard.state.view import Second, SlotSeen, View, reduce
+from trex_paxos.dashboard.tabs.overview import COLUMNS, Overview, VotersTable, voter_cells
+from trex_paxos.dashboard.widgets.eventlog import (
     EventLog,
     event_lines,
     log_picture,
     with_headlines,
 )
-from trex_paxos.dashboard.tui.widgets.graphs import Graphs, graph, graphs
-from trex_paxos.dashboard.tui.widgets.lines import cut, spread, width_of, wrap
-from trex_paxos.dashboard.tui.widgets.pane import Subject
-from trex_paxos.dashboard.tui.widgets.panel import Panel
-from trex_paxos.dashboard.tui.widgets.slots import (
+from trex_paxos.dashboard.widgets.graphs import Graphs, graph, graphs
+from trex_paxos.dashboard.widgets.lines import cut, spread, width_of, wrap
+from trex_paxos.dashboard.widgets.pane import Subject
+from trex_paxos.dashboard.widgets.panel import Panel
+from trex_paxos.dashboard.widgets.slots import (
     SlotLane,
     accepted_by,
     slot_lane,
     slot_sign,
     slot_words,
 )
-from trex_paxos.dashboard.tui.widgets.timeline import Timeline, axis, lane, lane_pieces, span_words
+from trex_paxos.dashboard.widgets.timeline import Timeline, axis, lane, lane_pieces, span_words
+from trex_paxos.health.evidence.heard import Clock, LogLine, Span, VoterView
+from trex_paxos.health.evidence.ring_counts import RingCount
 
 B = Ballot(0, 17, 3)
 S = 1_000

@@ -11,10 +11,10 @@ import anyio
 import pytest
 
 from tests.dashboard.pictures import assert_picture
-from trex_paxos.dashboard.health.evidence.ring_counts import count_rings
-from trex_paxos.dashboard.tui.app import DashApp
-from trex_paxos.dashboard.tui.feed import last_state
-from trex_paxos.dashboard.tui.replay import open_replay
+from trex_paxos.dashboard.app import DashApp
+from trex_paxos.dashboard.feed import last_state
+from trex_paxos.dashboard.replay import open_replay
+from trex_paxos.health.evidence.ring_counts import count_rings
 
 RECORDINGS = Path(__file__).parents[1] / "recordings"
 

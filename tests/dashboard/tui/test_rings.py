@@ -9,15 +9,15 @@ from tests.dashboard.tui.services import NAMES, SICK, dashboard, sees, services
 from tests.dashboard.tui.staging import after, settled
 from tests.member_conditions import STANDBY, marked
 from tests.work import Work
-from trex_paxos.dashboard.health.evidence.ring_counts import RingCount
-from trex_paxos.dashboard.health.finding import Finding
-from trex_paxos.dashboard.tui.state import judgement
-from trex_paxos.dashboard.tui.state.ring_standings import RingStanding, RingStandings
-from trex_paxos.dashboard.tui.state.view import View
-from trex_paxos.dashboard.tui.tabs.overview import VotersTable
-from trex_paxos.dashboard.tui.tabs.ring_table import RingsTable, bar, rings_line
-from trex_paxos.dashboard.tui.widgets.header import Tabs
-from trex_paxos.dashboard.tui.widgets.pane import Subject
+from trex_paxos.dashboard.state import judgement
+from trex_paxos.dashboard.state.ring_standings import RingStanding, RingStandings
+from trex_paxos.dashboard.state.view import View
+from trex_paxos.dashboard.tabs.overview import VotersTable
+from trex_paxos.dashboard.tabs.ring_table import RingsTable, bar, rings_line
+from trex_paxos.dashboard.widgets.header import Tabs
+from trex_paxos.dashboard.widgets.pane import Subject
+from trex_paxos.health.evidence.ring_counts import RingCount
+from trex_paxos.health.finding import Finding
 
 SMALL, LARGE = (80, 24), (160, 48)
 

@@ -23,11 +23,10 @@ from tests.listeners.workload import engine, put, workload
 from tests.waiting import until_async
 from tests.work import Work
 from trex_paxos.core.metadata.commands import LevelRaise, MemberJoin, MemberLeave, MemberUpdate
-from trex_paxos.dashboard.health.judge.verdict import Verdict
-from trex_paxos.dashboard.tui import explanations, sql_text
-from trex_paxos.dashboard.tui.app import DashApp
-from trex_paxos.dashboard.tui.replay import open_replay
-from trex_paxos.dashboard.tui.sql_text import (
+from trex_paxos.dashboard import explanations, sql_text
+from trex_paxos.dashboard.app import DashApp
+from trex_paxos.dashboard.replay import open_replay
+from trex_paxos.dashboard.sql_text import (
     History,
     Schema,
     complete,
@@ -36,16 +35,17 @@ from trex_paxos.dashboard.tui.sql_text import (
     tokens,
     uses_slot,
 )
-from trex_paxos.dashboard.tui.state import judgement
-from trex_paxos.dashboard.tui.state.view import View
-from trex_paxos.dashboard.tui.tabs import sql as pane_module
-from trex_paxos.dashboard.tui.tabs.sql import QUESTIONS, Questions, SqlPane, advice_on
-from trex_paxos.dashboard.tui.widgets import results
-from trex_paxos.dashboard.tui.widgets.lines import Lines
-from trex_paxos.dashboard.tui.widgets.pane import Subject
-from trex_paxos.dashboard.tui.widgets.prompt import Prompt
-from trex_paxos.dashboard.tui.widgets.results import ResultTable
-from trex_paxos.dashboard.tui.widgets.slider import SlotSlider
+from trex_paxos.dashboard.state import judgement
+from trex_paxos.dashboard.state.view import View
+from trex_paxos.dashboard.tabs import sql as pane_module
+from trex_paxos.dashboard.tabs.sql import QUESTIONS, Questions, SqlPane, advice_on
+from trex_paxos.dashboard.widgets import results
+from trex_paxos.dashboard.widgets.lines import Lines
+from trex_paxos.dashboard.widgets.pane import Subject
+from trex_paxos.dashboard.widgets.prompt import Prompt
+from trex_paxos.dashboard.widgets.results import ResultTable
+from trex_paxos.dashboard.widgets.slider import SlotSlider
+from trex_paxos.health.judge.verdict import Verdict
 from trex_paxos.listeners import NoStoreError, open_listener
 from trex_paxos.listeners.sql.queries import (
     QueryResult,

@@ -6,8 +6,8 @@ import pytest
 
 from tests.waiting import until_async
 from trex_paxos import read_cluster
-from trex_paxos.dashboard.health.evidence.heard import Answered, Tipped
-from trex_paxos.dashboard.tui.feed import open_feed
+from trex_paxos.dashboard.feed import open_feed
+from trex_paxos.health.evidence.heard import Answered, Tipped
 from trex_paxos.testing import open_cluster
 
 

@@ -22,7 +22,7 @@ import pytest
 from tests import waiting
 from tests.readme import README, blocks, run_block
 from trex_paxos import connect_blocking, connect_service_blocking
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child
 from trex_paxos.testing import check_deterministic
 

@@ -13,7 +13,7 @@ import pytest
 
 from tests.readme import README, blocks
 from tests.waiting import SOON_S, until
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 
 pytestmark = pytest.mark.e2e
 COMMANDS = blocks("sh", README.parent / "docs" / "ring.md")[0].splitlines()

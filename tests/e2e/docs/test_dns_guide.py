@@ -6,7 +6,7 @@ from tests.agent.dns.asking import lookup
 from tests.e2e.docs.dns_machine import DNSMASQ, FILE, agent, need
 from tests.e2e.docs.dns_site import dnsmasq, proxy, served_by, web_server
 from tests.waiting import SOON_S, until
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 
 
 def test_nginx_haproxy_and_dnsmasq_follow_the_ring(tmp_path):

@@ -41,8 +41,8 @@ from tests.e2e.harness import DEADLINE_S
 from tests.readme import README, blocks
 from tests.waiting import until
 from trex_paxos import connect, connect_blocking, open_listener_blocking
+from trex_paxos.client import Rejected, Unauthorized
 from trex_paxos.core.metadata.commands import LEASES_MAX, LeaseGrant
-from trex_paxos.voters.client import Rejected, Unauthorized
 
 
 @pytest.mark.full

@@ -18,7 +18,7 @@ from tests.e2e.harness import LocalCluster
 from tests.readme import README, blocks, run_block
 from tests.waiting import until
 from trex_paxos import connect_blocking
-from trex_paxos.voters.client import Rejected
+from trex_paxos.client import Rejected
 
 pytestmark = pytest.mark.full
 GUIDE = README.parent / "docs" / "guides" / "incident.md"

@@ -30,8 +30,8 @@ from tests.linear.hosts import Hosts, why_not
 from tests.network import own_network
 from tests.readme import README, blocks, run_block
 from trex_paxos import connect_blocking
+from trex_paxos.admin.authority import revoked_here
 from trex_paxos.core.metadata.commands import STATE_BYTES_MAX
-from trex_paxos.dashboard.admin.authority import revoked_here
 from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.version import VERSION
 

@@ -35,10 +35,10 @@ from tests.render.test_template import facts
 from tests.render.test_template import member as plain_member
 from tests.waiting import SOON_S, until
 from trex_paxos import connect_blocking
+from trex_paxos.admin.ports import PortBlock
+from trex_paxos.agent.render.options import BLIND_CHECK
+from trex_paxos.agent.render.template import FileTemplate
 from trex_paxos.core.metadata.commands import WEIGHT_MAX, Member
-from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.render.options import BLIND_CHECK
-from trex_paxos.render.template import FileTemplate
 
 pytestmark = pytest.mark.e2e
 

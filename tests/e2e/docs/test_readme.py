@@ -29,7 +29,7 @@ from tests.readme import (
     run_block,
     shell_blocks,
 )
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.listeners import Ring
 
 VENV = Path(sys.executable).parent.parent

@@ -6,9 +6,9 @@ import re
 import pytest
 
 from tests.readme import README
-from trex_paxos.voters.client.holding.checks import Checker
-from trex_paxos.voters.client.holding.health import Outcome
-from trex_paxos.voters.client.holding.probes import Command
+from trex_paxos.client.holding.checks import Checker
+from trex_paxos.client.holding.health import Outcome
+from trex_paxos.client.holding.probes import Command
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ import pytest
 
 from tests.e2e.docs.manual import anchors
 from tests.readme import README, blocks, run_block
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child
 
 PAGE = README.parent / "docs" / "add-ons" / "web-workers.md"

@@ -14,10 +14,10 @@ import pytest
 from tests.command import TREX
 from tests.e2e.harness import LocalCluster, all_config, config_of, put
 from tests.impatient import impatient
+from trex_paxos.admin.authority import make_authority
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.request_errors import OutcomeUnknown, TooLarge
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
-from trex_paxos.dashboard.admin.authority import make_authority
-from trex_paxos.voters.driver.driver import open_driver
 
 REFUSED, USAGE, BROKEN, NO_QUORUM = 1, 2, 3, 4
 

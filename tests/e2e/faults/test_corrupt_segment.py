@@ -9,7 +9,7 @@ import pytest
 
 from tests.e2e.harness import LocalCluster, config_of, put, trex
 from tests.listeners.web import DEADLINE_S, Web, becomes
-from trex_paxos.voters.driver.driver import open_driver
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.voters.storage.segments import segment_name
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]

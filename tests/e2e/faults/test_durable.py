@@ -20,6 +20,7 @@ from tests.e2e.harness import (
     put,
     write_for_ever,
 )
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.metadata.commands import (
     ConfigCas,
     Done,
@@ -29,7 +30,6 @@ from trex_paxos.core.metadata.commands import (
     encode_command,
 )
 from trex_paxos.core.request_errors import OutcomeUnknown
-from trex_paxos.voters.driver.driver import open_driver
 
 FAILOVER_S_MAX = 2.0
 """On a machine that has a processor for whoever needs one: see ``queued_s``."""

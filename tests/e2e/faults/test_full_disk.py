@@ -10,9 +10,9 @@ from functools import partial
 import pytest
 
 from tests.e2e.harness import LocalCluster, all_config, config_of, put, stored_rows
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown
 from trex_paxos.listeners import open_listener
-from trex_paxos.voters.driver.driver import open_driver
 
 DISK_BYTES = 96 << 20
 MARK_BYTES = 16 << 20

@@ -20,10 +20,10 @@ import pytest
 
 from tests.e2e.harness import LocalCluster, all_config, config_of, put
 from tests.voters.storage.journals import CLUSTER, VOTER, Writer, wait_for_spare
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.paxos.state import PromiseRecord
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.core.wire.messages import Ballot
-from trex_paxos.voters.driver.driver import open_driver
 from trex_paxos.voters.storage.journal import Journal, JournalFailedError, format_journal
 from trex_paxos.voters.storage.segments import segment_name
 

@@ -13,9 +13,9 @@ from tests.linear import changes, clock, hosts, nemesis
 from tests.linear.machines import Machines
 from tests.linear.promises import Broken
 from tests.linear.trial import all_applied, run_trial
+from trex_paxos.client.change_voters import change_voters
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.listeners.sql.unix_socket import query_socket
-from trex_paxos.voters.client.change_voters import change_voters
-from trex_paxos.voters.driver.driver import open_driver
 
 SLOW_ELECTIONS = {"election_ticks_min": 150, "election_ticks_max": 250}
 """Where no election is allowed to happen, a busy machine must not cause one."""

@@ -25,10 +25,10 @@ import pytest
 from tests.conftest import ROOT
 from tests.e2e.harness import Child, LocalCluster, config_of, put
 from tests.impatient import IMPATIENT
+from trex_paxos.admin import authority
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.access import Grant, voter_name
 from trex_paxos.core.cluster import parse_cluster
-from trex_paxos.dashboard.admin import authority
-from trex_paxos.voters.driver.driver import open_driver
 
 SOON_S = 50.0
 FIRST_RELEASE = """

@@ -7,8 +7,8 @@ import time
 import pytest
 
 from tests.e2e.harness import LocalCluster, all_config, config_of, put
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown
-from trex_paxos.voters.driver.driver import open_driver
 
 DEADLINE_S = 3.0
 

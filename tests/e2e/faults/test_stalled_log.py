@@ -16,7 +16,7 @@ from tests.command import TREX, Ran
 from tests.stalled_pipe import stalled_pipe
 from tests.waiting import SOON_S, until
 from trex_paxos import connect_blocking
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 
 

@@ -13,6 +13,7 @@ import pytest
 
 from tests.e2e.harness import Child, LocalCluster, config_of, put
 from tests.stream_server import StreamServer
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.paxos.state import AcceptRecord, PromiseRecord, Record
 from trex_paxos.core.wire.crypto import PeerOpener
 from trex_paxos.core.wire.frames import (
@@ -27,7 +28,6 @@ from trex_paxos.core.wire.frames import (
 )
 from trex_paxos.core.wire.messages import Accepted, Ballot, Prepare, Promise, SealTold
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.voters.driver.driver import open_driver
 
 GUARD_BYTES = 4
 """Before and after the entry in a journal frame: see the format in ``voters.storage.journal``."""

@@ -16,16 +16,16 @@ from tests.e2e.fleet.issuer import BETWEEN_FILES_S, CLIENT, Agent, Issuer
 from tests.e2e.harness import DEADLINE_S, config_of
 from tests.waiting import until, until_async
 from trex_paxos import connect, connect_blocking, open_listener
+from trex_paxos.admin.ports import PortBlock
+from trex_paxos.client import ConnectionState
 from trex_paxos.core.wire.frames import Identity
 from trex_paxos.core.wire.messages import Follow
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.listeners import ListenerOptions
 from trex_paxos.listeners.source import forwarding
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.runtime.net.fanout import AskedOtherError, open_feed
 from trex_paxos.voters.archive.stream_relay import FOLLOWERS_MAX
-from trex_paxos.voters.client import ConnectionState
 
 pytestmark = pytest.mark.anyio
 ISSUER = Issuer()

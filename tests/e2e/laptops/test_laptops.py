@@ -16,7 +16,7 @@ import pytest
 
 from tests.e2e.harness import MARK, Child, LocalCluster, marked_processes, wait_until_gone
 from tests.readme import ACCOUNTS, LAPTOPS, blocks, run_block
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 
 BIN = Path(sys.executable).parent
 SOON_S = 120.0

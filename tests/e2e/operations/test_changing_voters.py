@@ -8,13 +8,13 @@ import shutil
 import anyio
 
 from tests.e2e.harness import Ledger, LocalCluster, all_config, missing, write_for_ever
+from trex_paxos.client.change_voters import _request
+from trex_paxos.client.driver.connection import ask_voter
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.wire.messages import StatusRequest
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.voters.client.change_voters import _request
 from trex_paxos.voters.config import voter_paths
-from trex_paxos.voters.driver.connection import ask_voter
-from trex_paxos.voters.driver.driver import open_driver
 from trex_paxos.voters.recovery.restore import format_files
 
 DEADLINE_S = 60

@@ -9,9 +9,9 @@ import signal
 
 from tests.command import Ran
 from trex_paxos import connect_blocking
-from trex_paxos.dashboard.cli.commands.config import config_app
-from trex_paxos.dashboard.cli.common import INTERRUPTED
-from trex_paxos.dashboard.keyfiles import bulk
+from trex_paxos.cli.commands.config import config_app
+from trex_paxos.cli.common import INTERRUPTED
+from trex_paxos.cli.keyfiles import bulk
 from trex_paxos.dashboard.local import LocalCluster
 
 KEYS = 5000

@@ -33,8 +33,8 @@ from tests.e2e.operations.pods import (
 from tests.network import ip, own_network
 from tests.readme import blocks
 from tests.waiting import until
-from trex_paxos.dashboard.admin.authority import revoked_here
-from trex_paxos.voters.client.marked import LINGER_S
+from trex_paxos.admin.authority import revoked_here
+from trex_paxos.client.marked import LINGER_S
 
 MEMBER = ROOT / "deploy" / "member" / "deployment.yaml"
 PRIORITIES = ROOT / "deploy" / "priorities" / "classes.yaml"

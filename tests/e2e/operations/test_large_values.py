@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from tests.e2e.harness import config_of, put
 from tests.releases import LAST, check_out, environment_of
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.metadata.commands import KEY_BYTES_MAX
 from trex_paxos.core.wire.messages import StreamRun, StreamTip
 from trex_paxos.dashboard.local import LocalCluster
@@ -20,7 +21,6 @@ from trex_paxos.listeners.source.receiver import Source
 from trex_paxos.listeners.source.upstream import Upstream, UpstreamChoice
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.voters.driver.driver import Driver
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 DEADLINE_S = 90

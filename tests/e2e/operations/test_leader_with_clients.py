@@ -8,9 +8,9 @@ import pytest
 
 from tests.e2e.harness import DEADLINE_S, config_of, put, start, stop
 from tests.releases import VERSIONS, check_out, environment_of
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.wire.messages import FLEET
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.voters.driver.driver import Driver
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio, pytest.mark.full]
 TIMING = {"heartbeat_ticks": 50, "election_ticks_min": 300, "election_ticks_max": 400}

@@ -17,14 +17,14 @@ from tests.e2e.harness import (
     trex,
 )
 from tests.releases import SECOND, check_out, environment_of
+from trex_paxos.admin.backup import take_stored
+from trex_paxos.client import Rejected, TooLarge, connect
 from trex_paxos.core.metadata.commands import encode_command
 from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.metadata.kv.commands import TTL_S_MAX, KvDelete, KvGrant, KvPut
 from trex_paxos.core.seed import LIFE_SLOTS
-from trex_paxos.dashboard.admin.backup import take_stored
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import open_listener
-from trex_paxos.voters.client import Rejected, TooLarge, connect
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 LARGE = b"\xff" * (3 << 19)

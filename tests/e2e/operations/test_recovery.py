@@ -18,12 +18,12 @@ from tests.e2e.runbooks import by_hand
 from tests.e2e.runbooks.by_hand import BACKUP, RESTORE
 from tests.listeners.test_real_voters import meanwhile
 from tests.readme import run_block
+from trex_paxos.admin.backup import take_stored
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.seed import LIFE_SLOTS, decode_seed
-from trex_paxos.dashboard.admin.backup import take_stored
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
-from trex_paxos.voters.driver.driver import Driver
 
 SOON_S = 60
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.e2e.runbooks.by_hand import ISSUE, REMOVE, REPLACE, adding
 from tests.readme import run_block
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 
 LOSE_A_DISK = """
 trex init rex --voters 3 --format

@@ -43,8 +43,8 @@ WRITES_BETWEEN_STEPS = 10
 INIT = """
 from pathlib import Path
 from trex_paxos.core.cluster import parse_cluster
-from trex_paxos.dashboard.admin.authority import make_authority
-from trex_paxos.dashboard.admin.cluster_init import format_voters
+from trex_paxos.admin.authority import make_authority
+from trex_paxos.admin.cluster_init import format_voters
 
 file = Path("cluster.toml").absolute()
 config = parse_cluster(file.read_text(), str(file))

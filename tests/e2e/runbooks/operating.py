@@ -19,11 +19,11 @@ from tests.e2e.docs.manual import BIN
 from tests.readme import README
 from tests.waiting import until_async
 from trex_paxos import read_cluster
-from trex_paxos.dashboard.health.finding import HERE, Finding
+from trex_paxos.dashboard.app import DashApp
+from trex_paxos.dashboard.feed import open_feed
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.dashboard.tui.app import DashApp
-from trex_paxos.dashboard.tui.feed import open_feed
-from trex_paxos.dashboard.tui.state.judgement import findings, health_of
+from trex_paxos.dashboard.state.judgement import findings, health_of
+from trex_paxos.health.finding import HERE, Finding
 
 DOCS = README.parent / "docs"
 SOON_S = 120

@@ -16,7 +16,7 @@ from tests.e2e.runbooks.operating import (
     quoted_in,
 )
 from tests.waiting import until_async
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(900)]
 

@@ -11,7 +11,7 @@ import pytest
 from tests.e2e.runbooks.operating import SOON_S, blocks_in, operating, quoted_in, section
 from tests.releases import LAST, check_out, environment_of
 from tests.waiting import until_async
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(1200)]
 NODES = ("node1", "node2", "node3")

@@ -35,6 +35,7 @@ from tests.e2e.harness import (
     write_for_ever,
 )
 from tests.e2e.tap import Datagram, Replay, Tap, can_tap
+from trex_paxos.client.driver.driver import Driver, open_driver
 from trex_paxos.core.access import voter_name
 from trex_paxos.core.cluster import ClusterConfig, address_mark
 from trex_paxos.core.credentials import KEYS_FILE, parse_keys
@@ -53,7 +54,6 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.listeners.__main__ import BROKEN, REFUSED
 from trex_paxos.listeners.sql.unix_socket import query_socket
-from trex_paxos.voters.driver.driver import Driver, open_driver
 
 pytestmark = pytest.mark.anyio
 

@@ -13,12 +13,12 @@ import pytest
 
 from tests.waiting import SOON_S
 from trex_paxos import connect, connect_blocking
+from trex_paxos.admin import authority
+from trex_paxos.client.driver import driver
 from trex_paxos.core.access import Grant
-from trex_paxos.dashboard.admin import authority
-from trex_paxos.dashboard.health.gather.replies import evidence_of
-from trex_paxos.dashboard.health.show import status_report
 from trex_paxos.dashboard.local import LocalCluster, PortBlock
-from trex_paxos.voters.driver import driver
+from trex_paxos.health.gather.replies import evidence_of
+from trex_paxos.health.show import status_report
 
 
 @pytest.fixture(scope="module")

@@ -13,9 +13,9 @@ from tests import command
 from tests.company import certificate
 from tests.dashboard.pictures import screen_text
 from tests.e2e.harness import DEADLINE_S, PATIENT, config_of, start, stop, stored_rows
+from trex_paxos.dashboard.app import DashApp
+from trex_paxos.dashboard.feed import open_feed
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.dashboard.tui.app import DashApp
-from trex_paxos.dashboard.tui.feed import open_feed
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio, pytest.mark.full]
 

@@ -32,8 +32,8 @@ from tests.e2e.harness import (
     put,
     write_for_ever,
 )
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
-from trex_paxos.voters.driver.driver import open_driver
 from trex_paxos.voters.net.multicast import multicast_sender
 
 DATAGRAMS = 3_000

@@ -9,9 +9,9 @@ from contextlib import ExitStack
 from statistics import median
 
 from tests.e2e.harness import LocalCluster, config_of, put
+from trex_paxos.client.driver.driver import Status, open_driver
 from trex_paxos.core.wire.frames import HEADER_BYTES, Channel, Identity, frame
 from trex_paxos.core.wire.messages import DATAGRAM_BYTES_MAX
-from trex_paxos.voters.driver.driver import Status, open_driver
 
 HALF_OPEN_EACH = 40
 GARBAGE_EACH = 200

@@ -12,9 +12,9 @@ from tests.command import Ran
 from tests.e2e.harness import DEADLINE_S, config_of, trex, wait_for_leader
 from tests.waiting import until, until_async
 from trex_paxos import open_listener
+from trex_paxos.cli import key_steps
 from trex_paxos.core.access import Grant
 from trex_paxos.core.wire.crypto import Signer
-from trex_paxos.dashboard.cli import key_steps
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.runtime.credentials import Credentials
 

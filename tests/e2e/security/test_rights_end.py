@@ -27,8 +27,8 @@ from tests.e2e.security.sites import COMPANY, TOKEN, Holder, Site
 from tests.etcd.processes import SOON_S, client, cluster, event, ports, start  # noqa: F401
 from tests.runtime.test_authorities import as_mounted
 from tests.waiting import until
+from trex_paxos.cli.__main__ import app
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
-from trex_paxos.dashboard.cli.__main__ import app
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.users import read_users
 

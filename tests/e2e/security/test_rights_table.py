@@ -30,9 +30,9 @@ from tests.e2e.security.zones import Zones
 from tests.etcd.processes import event, start
 from tests.waiting import until
 from trex_paxos import connect_service_blocking
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.access import Grant, uri_of
 from trex_paxos.core.metadata.commands import GRANTED, LEASE_TTL_MS_MAX, ClaimPut
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters import do
 

@@ -24,6 +24,8 @@ import pytest
 import trex_paxos.core.credentials
 from tests.command import trex as run_trex
 from tests.e2e.harness import Ledger, config_of, put, write_for_ever
+from trex_paxos.client import connect
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.access import Grant
 from trex_paxos.core.credentials import KEYS_FILE, parse_keys
 from trex_paxos.core.metadata.commands import ConfigPut, MemberJoin, encode_command
@@ -34,8 +36,6 @@ from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, Kind, SealTold, Sub
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.credentials import Credentials as ListenerCredentials
-from trex_paxos.voters.client import connect
-from trex_paxos.voters.driver.driver import open_driver
 
 pytestmark = pytest.mark.anyio
 SOON_S = 90
@@ -146,7 +146,7 @@ def test_credentials_that_cannot_be_used_are_one_clear_line(three, harm, says):
 def test_an_expired_certificate_is_a_clear_error(three, monkeypatch):
     import datetime as dt
 
-    from trex_paxos.dashboard.admin import authority
+    from trex_paxos.admin import authority
 
     place = three.credentials("late")
 

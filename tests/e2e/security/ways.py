@@ -22,10 +22,10 @@ from tests.e2e.harness import config_of
 from tests.e2e.security.test_limited_commands import CATCH_UP
 from tests.etcd.here import method_named
 from trex_paxos import connect_blocking
+from trex_paxos.cli.__main__ import app
 from trex_paxos.core.metadata.commands import ClaimPut
 from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.core.wire.frames import Channel, Framer, Identity
-from trex_paxos.dashboard.cli.__main__ import app
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters import do, when

@@ -11,12 +11,12 @@ import pytest
 
 from tests.e2e.harness import Ledger, config_of, write_for_ever
 from tests.listeners.replaying import Replaying
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.source.receiver import Sockets
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.voters.driver.driver import Driver
 
 pytestmark = pytest.mark.e2e
 DEADLINE_S = 60

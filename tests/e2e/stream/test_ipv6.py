@@ -17,8 +17,8 @@ import pytest
 from tests.command import trex
 from tests.conftest import ROOT
 from tests.e2e.harness import LocalCluster, config_of, put
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.runtime.net.resolver import addresses_of
-from trex_paxos.voters.driver.driver import open_driver
 
 SOON_S = 90.0
 INTERFACE = "v0"

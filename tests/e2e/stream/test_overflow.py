@@ -16,6 +16,7 @@ from tests.command import trex
 from tests.e2e.harness import DEADLINE_S, config_of, put, wait_for_leader
 from tests.e2e.stream.test_unicast import archive_of
 from tests.waiting import until, until_async
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.wire.frames import Identity
 from trex_paxos.core.wire.messages import Follow
 from trex_paxos.dashboard.local import LocalCluster
@@ -24,7 +25,6 @@ from trex_paxos.listeners.source import unicast, upstream
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.fanout import open_feed
 from trex_paxos.voters.archive.stream_relay import FOLLOWERS_MAX, TOOLS_MAX
-from trex_paxos.voters.driver.driver import Driver
 
 pytestmark = pytest.mark.e2e
 

@@ -11,13 +11,13 @@ import pytest
 from msgspec.structs import replace
 
 from tests.e2e.harness import DEADLINE_S, config_of
+from trex_paxos.client import connect
 from trex_paxos.core.stream.tip_schedule import LEADER_PAUSE_MS_MAX
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.listener import replica_of
 from trex_paxos.listeners.source.multicast import MulticastGroup
 from trex_paxos.listeners.source.upstream import Upstream, UpstreamChoice
-from trex_paxos.voters.client import connect
 
 SEEDS = itertools.count(1)  # a listener with a seed shares its replica with no other
 

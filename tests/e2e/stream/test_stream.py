@@ -10,8 +10,8 @@ import anyio
 import pytest
 
 from tests.e2e.harness import Ledger, LocalCluster, config_of, put, write_for_ever
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.listeners.sql.unix_socket import query_socket
-from trex_paxos.voters.driver.driver import open_driver
 
 LOSS_PERCENT = 5
 WRITES = 2500

@@ -10,9 +10,9 @@ from pathlib import Path
 import anyio
 
 from tests.e2e.harness import Ledger, config_of, missing, write_for_ever
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import open_listener
-from trex_paxos.voters.driver.driver import Driver
 
 DEADLINE_S = 120
 

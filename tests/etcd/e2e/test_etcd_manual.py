@@ -16,7 +16,7 @@ from tests.etcd.processes import SOON_S
 from tests.readme import README, blocks, run_block
 from tests.waiting import until
 from trex_paxos import connect_blocking
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster
 
 MANUAL = README.parent / "docs" / "add-ons" / "etcd.md"

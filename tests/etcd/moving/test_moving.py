@@ -25,11 +25,11 @@ import pytest
 from tests.command import Ran
 from tests.etcd.here import open_here
 from tests.etcd.moving.old import PASSWORD, SOON_S, Gateway, old_etcd, serving, twin_etcd
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.access import Grant
 from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.state import QUOTAS
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child
 from trex_paxos.etcd.cli import move
 from trex_paxos.etcd.importer import difference, reading, source, target, writing
@@ -697,7 +697,7 @@ def test_it_knows_its_etcd_after_a_compaction(old, new, monkeypatch, record):
 
 KILLED = """
 import itertools, os, signal
-from trex_paxos.dashboard.cli.__main__ import app
+from trex_paxos.cli.__main__ import app
 from trex_paxos.etcd.importer import target
 
 write, calls = target.EtcdTarget.write, itertools.count(1)

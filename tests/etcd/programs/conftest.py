@@ -10,8 +10,8 @@ from pathlib import Path
 import httpx
 import pytest
 
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.access import Grant
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 
 SOON_S = 60.0

@@ -24,7 +24,7 @@ from tests import waiting
 from tests.e2e.harness import kill_all, wait_until_gone
 from tests.readme import README, blocks, run_block
 from trex_paxos import connect_blocking
-from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster
 
 PAGE = README.parent / "docs/add-ons/patroni.md"

@@ -15,8 +15,8 @@ import pytest
 from tests.command import Ran
 from tests.etcd.here import PATIENT_S, Here, open_here
 from trex_paxos import open_listener, open_voter
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.etcd.endpoint import EndpointOptions, open_endpoint
-from trex_paxos.voters.driver.driver import open_driver
 
 
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl")

@@ -13,9 +13,9 @@ from tests.listeners.http.served import TOKEN, token_file
 from tests.listeners.http.test_service import backbone, fixed, listener  # noqa: F401
 from tests.listeners.web import Web, listening
 from tests.listeners.workload import put
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup
 from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.children.ports import PortOptions, Ports

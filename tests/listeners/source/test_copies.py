@@ -22,7 +22,7 @@ from trex_paxos.core.cluster import address_mark
 from trex_paxos.core.stream.learner import LearnerConfig
 from trex_paxos.core.wire.frames import Identity, encode_body
 from trex_paxos.core.wire.messages import VOTER_ID_MAX, Era, Eras, ListenerReport, StreamTip
-from trex_paxos.dashboard.health.gather.probes import _StreamProbe
+from trex_paxos.health.gather.probes import _StreamProbe
 from trex_paxos.listeners import ListenerOptions, open_listener
 from trex_paxos.listeners.source.catchup import CatchupClient
 from trex_paxos.listeners.source.trust import Trust

@@ -25,6 +25,7 @@ from tests.credentials import held
 from tests.listeners.backbone import BALLOT, DIGEST, Backbone, make_cluster
 from tests.network import ip, make_interface, own_network
 from tests.slow import SlowTurns
+from trex_paxos.admin.ports import PORTS_FIRST, PORTS_LAST
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.stream.read_batching import ALONE_MAX
 from trex_paxos.core.wire.frames import (
@@ -45,7 +46,6 @@ from trex_paxos.core.wire.messages import (
     StreamTip,
     Value,
 )
-from trex_paxos.dashboard.admin.ports import PORTS_FIRST, PORTS_LAST
 from trex_paxos.listeners.source.catchup import CatchupClient, CatchupError
 from trex_paxos.listeners.source.loss import DROP_VARIABLE, drop_from_environment, drop_share
 from trex_paxos.listeners.source.network import NotYetSourceError

@@ -13,7 +13,7 @@ from tests.listeners.feed import CLUSTER_ID, GENESIS
 from tests.listeners.store.reading import opened, rows
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.replica import MachineReplica
-from trex_paxos.dashboard.tui.key_history import _PREVIEW, _VERSIONS
+from trex_paxos.dashboard.key_history import _PREVIEW, _VERSIONS
 from trex_paxos.listeners.http.history import _PAGE
 from trex_paxos.listeners.sql.queries import HistoryError, _check_filled
 from trex_paxos.listeners.store import database

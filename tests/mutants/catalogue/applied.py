@@ -62,7 +62,7 @@ MUTANTS = (
         "voters/server/listener_waits.py",
         "(request.slot, request.names, request.holders)",
         "(request.slot, request.names, ())",
-        "voters/client/test_wait_applied.py::test_requests_that_differ_in_their_holders_are_answered_apart",
+        "src/trex_paxos/client/test_wait_applied.py::test_requests_that_differ_in_their_holders_are_answered_apart",
     ),
     one(
         "namesake-reports-the-lease-of-another",

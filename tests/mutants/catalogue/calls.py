@@ -3,10 +3,10 @@
 from tests.mutants.tree import one
 
 ACCESS = "trex_core/access/roles.py"
-CALL = "src/trex_paxos/service/cli/call.py"
+CALL = "add_ons/service/cli/call.py"
 LEADERSHIP = "voters/server/leadership.py"
 LEVELS = "voters/server/admin/feature_levels.py"
-PROXIES = "src/trex_paxos/service/proxies.py"
+PROXIES = "add_ons/service/proxies.py"
 
 TEST_PROXIES = "service/voter/test_proxies.py::"
 TEST_LEVELS = "service/voter/test_service_levels.py::"
@@ -57,7 +57,7 @@ MUTANTS = (
     one(
         "call-to-any-machine",
         "a proxy sends nothing to a cluster with another machine",
-        "src/trex_paxos/service/shards/groups.py",
+        "add_ons/service/shards/groups.py",
         "in_flight_max, machine=machine)",
         "in_flight_max)",
         TEST_PROXIES + "test_a_cluster_with_another_machine_is_sent_nothing",

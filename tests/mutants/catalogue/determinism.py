@@ -2,9 +2,9 @@
 
 from tests.mutants.tree import one
 
-CHECK = "src/trex_paxos/service/testing/determinism.py"
-REPLAY = "src/trex_paxos/service/testing/replay.py"
-SURROUNDINGS = "src/trex_paxos/service/testing/surroundings.py"
+CHECK = "add_ons/service/testing/determinism.py"
+REPLAY = "add_ons/service/testing/replay.py"
+SURROUNDINGS = "add_ons/service/testing/surroundings.py"
 TESTS = "service/testing/test_determinism.py"
 LUCK = f"{TESTS}::test_what_two_processes_may_have_alike_by_luck_is_found"
 
@@ -60,7 +60,7 @@ MUTANTS = (
     one(
         "determinism-sees-old-data-in-sqlite",
         "the unused bytes of a database are not in its snapshot",
-        "src/trex_paxos/service/snapshots/pieces.py",
+        "add_ons/service/snapshots/pieces.py",
         "in scrubbing(image):",
         "in [image]:",
         "service/test_databases.py::test_a_snapshot_has_nothing_of_a_deleted_row",

@@ -18,7 +18,7 @@ MUTANTS = (
     one(
         "fork-shares-a-pinned-session",
         "two processes never use the sequence numbers of one session",
-        "voters/client/blocking_driver.py",
+        "src/trex_paxos/client/blocking_driver.py",
         "        if session and (why",
         "        if not folder and (why",
         "e2e/test_embedded_voter.py::test_a_forked_child_gets_clients_and_leaves_the_voter_to_its_parent",
@@ -36,7 +36,7 @@ MUTANTS = (
     one(
         "dev-erases-a-cluster-without-its-file",
         "trex dev erases only a cluster that has never worked",
-        "dashboard/dev/folder.py",
+        "src/trex_paxos/cli/dev/folder.py",
         "    if DRAFT_FILE in names and",
         "    if MARK_FILE in names and",
         "e2e/test_dev.py::test_a_folder_with_other_files_is_refused_and_left_as_it_is",

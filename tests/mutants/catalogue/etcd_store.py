@@ -2,9 +2,9 @@
 
 from tests.mutants.tree import one
 
-KV = "src/trex_paxos/etcd/api/kv.py"
-KEYSPACE = "src/trex_paxos/etcd/store/keyspace.py"
-HISTORY = "src/trex_paxos/etcd/store/history.py"
+KV = "add_ons/etcd/api/kv.py"
+KEYSPACE = "add_ons/etcd/store/keyspace.py"
+HISTORY = "add_ons/etcd/store/history.py"
 
 MUTANTS = (
     one(

@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-CALLS = "src/trex_paxos/service/listener/http_calls.py"
+CALLS = "add_ons/service/listener/http_calls.py"
 RIGHTS = "listeners/writes/rights.py"
 OF_CALLS = "service/http/test_calls.py::test_"
 

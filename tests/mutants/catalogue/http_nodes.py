@@ -3,14 +3,14 @@
 # ruff: noqa: E501 - one mutant in each line
 from tests.mutants.tree import one
 
-KEYS = "src/trex_paxos/node/http/views.py"
-STEPS = "src/trex_paxos/node/http/ring_steps.py"
-ANSWERS = "src/trex_paxos/node/http/answers.py"
-CALLER = "src/trex_paxos/node/http/caller.py"
-HOLD = "src/trex_paxos/node/http/hold.py"
-ROUTES = "src/trex_paxos/node/http/routes.py"
-TICKETS = "src/trex_paxos/node/http/node_tickets.py"
-WORK = "src/trex_paxos/node/http/work.py"
+KEYS = "add_ons/node/http/views.py"
+STEPS = "add_ons/node/http/ring_steps.py"
+ANSWERS = "add_ons/node/http/answers.py"
+CALLER = "add_ons/node/http/caller.py"
+HOLD = "add_ons/node/http/hold.py"
+ROUTES = "add_ons/node/http/routes.py"
+TICKETS = "add_ons/node/http/node_tickets.py"
+WORK = "add_ons/node/http/work.py"
 STALE = "a_report_of_an_earlier_life_or_of_another_node_does_not_count"
 VOTERS = "no_work_is_given_without_the_voters"
 SIGHT = "a_caller_must_be_able_to_read_the_whole_ring"

@@ -1,9 +1,9 @@
-"""Mutants of the rules in ``dashboard/admin/`` that keep private keys out of images."""
+"""Mutants of the rules in ``src/trex_paxos/admin/`` that keep private keys out of images."""
 
 from tests.mutants.tree import one
 
-RULES = "dashboard/admin/ignore_rules.py"
-TEST = "dashboard/admin/test_ignore_files.py::test_"
+RULES = "src/trex_paxos/admin/ignore_rules.py"
+TEST = "src/trex_paxos/admin/test_ignore_files.py::test_"
 RULE = "an image gets only the keys that the user has named"
 
 MUTANTS = (
@@ -34,7 +34,7 @@ MUTANTS = (
     one(
         "image-search-ends-at-a-submodule",
         RULE,
-        "dashboard/admin/ignore_files.py",
+        "src/trex_paxos/admin/ignore_files.py",
         " and not _is_submodule(root)",
         "",
         TEST + "the_search_goes_on_above_a_submodule[ops]",

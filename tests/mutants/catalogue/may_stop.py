@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-SHOWING = "src/trex_paxos/node/core/showing.py"
+SHOWING = "add_ons/node/core/showing.py"
 OF_THE_PART = "core/node/test_showing.py::test_"
 OVER_HTTP = "node/http/test_may_stop.py::test_an_open_request_for_work_is_no_sign_of_work"
 
@@ -26,7 +26,7 @@ MUTANTS = (
     one(
         "may-stop-open-request",
         "an open request for work is no sign of work",
-        "src/trex_paxos/node/http/work.py",
+        "add_ons/node/http/work.py",
         "case actions.LoadLabel() if part is self._showing:",
         "case actions.LoadLabel() if False:",
         OVER_HTTP,

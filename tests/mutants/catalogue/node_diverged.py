@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-_NODE = "src/trex_paxos/node/"
+_NODE = "add_ons/node/"
 _RULE = "a diverged node or gateway does not rely on its ring"
 _TESTS = "node/test_diverged.py::test_"
 _ANSWERS = "a_node_answers_no_request_and_ends_none"

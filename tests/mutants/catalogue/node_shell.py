@@ -2,17 +2,17 @@
 
 from tests.mutants.tree import one
 
-BLOCKING = "src/trex_paxos/node/blocking.py"
-GATEWAY = "src/trex_paxos/node/gateway.py"
-LEASE = "src/trex_paxos/node/lease.py"
-NODE = "src/trex_paxos/node/node.py"
-PEERS = "src/trex_paxos/node/peers.py"
-POSITION = "src/trex_paxos/node/position.py"
-REQUESTS = "src/trex_paxos/node/requests.py"
-WORK = "src/trex_paxos/node/work.py"
-HOLDING = "src/trex_paxos/node/core/holding.py"
-PROCESS = "src/trex_paxos/node/core/process.py"
-RUNNER = "src/trex_paxos/node/core/runner.py"
+BLOCKING = "add_ons/node/blocking.py"
+GATEWAY = "add_ons/node/gateway.py"
+LEASE = "add_ons/node/lease.py"
+NODE = "add_ons/node/node.py"
+PEERS = "add_ons/node/peers.py"
+POSITION = "add_ons/node/position.py"
+REQUESTS = "add_ons/node/requests.py"
+WORK = "add_ons/node/work.py"
+HOLDING = "add_ons/node/core/holding.py"
+PROCESS = "add_ons/node/core/process.py"
+RUNNER = "add_ons/node/core/runner.py"
 
 TEST = "node/test_guarantees.py::test_"
 WRITE = TEST + "a_write_is_acknowledged_only_when_all_live_owners_have_it"

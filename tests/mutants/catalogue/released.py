@@ -2,14 +2,14 @@
 
 from tests.mutants.tree import one
 
-CONFIG = "dashboard/cli/commands/config.py"
+CONFIG = "src/trex_paxos/cli/commands/config.py"
 GONE = "test_released.py::test_nothing_that_was_released_is_gone"
 
 MUTANTS = (
     one(
         "pinned-method-is-gone",
         "a public Python name stays",
-        "voters/client/blocking.py",
+        "src/trex_paxos/client/blocking.py",
         "    hand_over = blocking(Client.hand_over)\n",
         "",
         f"{GONE}[python]",
@@ -25,7 +25,7 @@ MUTANTS = (
     one(
         "pinned-command-is-gone",
         "a command stays",
-        "dashboard/cli/__main__.py",
+        "src/trex_paxos/cli/__main__.py",
         '@app.command("version", cls=Subcommand, hidden=True)\n',
         "",
         f"{GONE}[programs]",
@@ -49,7 +49,7 @@ MUTANTS = (
     one(
         "pinned-variable-is-not-read",
         "an environment variable that the library reads stays",
-        "voters/client/watch/addresses.py",
+        "src/trex_paxos/client/watch/addresses.py",
         'os.environ.get(VARIABLE, "").split()',
         "[]",
         f"{GONE}[programs]",
@@ -65,7 +65,7 @@ MUTANTS = (
     one(
         "pinned-key-of-a-command-is-renamed",
         "a JSON key stays in its command, even if other commands have such a key",
-        "dashboard/cli/commands/cluster.py",
+        "src/trex_paxos/cli/commands/cluster.py",
         'committed = "fixed" if call.as_json',
         'committed = "slot" if call.as_json',
         f"{GONE}[voters]",

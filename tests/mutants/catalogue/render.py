@@ -1,17 +1,17 @@
-"""Mutants of the files in ``src/trex_paxos/render/``."""
+"""Mutants of the files in ``src/trex_paxos/agent/render/``."""
 
 from tests.mutants.tree import one
 
-EMPTY_RINGS = "src/trex_paxos/render/empty_rings.py"
-EXPIRED = "src/trex_paxos/render/expired.py"
-FLAGS = "src/trex_paxos/render/flags.py"
-TARGET = "src/trex_paxos/render/target.py"
-PERMISSIONS = "src/trex_paxos/render/permissions.py"
-MEMBERS = "src/trex_paxos/render/members.py"
-PARSING = "src/trex_paxos/render/parsing.py"
-SOURCES = "src/trex_paxos/render/sources.py"
-TEMPLATE = "src/trex_paxos/render/template.py"
-WORDS = "src/trex_paxos/render/words.py"
+EMPTY_RINGS = "src/trex_paxos/agent/render/empty_rings.py"
+EXPIRED = "src/trex_paxos/agent/render/expired.py"
+FLAGS = "src/trex_paxos/agent/render/flags.py"
+TARGET = "src/trex_paxos/agent/render/target.py"
+PERMISSIONS = "src/trex_paxos/agent/render/permissions.py"
+MEMBERS = "src/trex_paxos/agent/render/members.py"
+PARSING = "src/trex_paxos/agent/render/parsing.py"
+SOURCES = "src/trex_paxos/agent/render/sources.py"
+TEMPLATE = "src/trex_paxos/agent/render/template.py"
+WORDS = "src/trex_paxos/agent/render/words.py"
 OF_TEMPLATE = "render/test_template.py::test_"
 OF_FOLLOWING = "render/test_following.py::test_"
 OF_EMPTY = "render/test_empty_rings.py::test_"
@@ -56,7 +56,7 @@ MUTANTS = (
     one(
         "render-no-sandbox",
         TEXT,
-        "src/trex_paxos/render/sandbox.py",
+        "src/trex_paxos/agent/render/sandbox.py",
         "    def skips(self)",
         "    is_safe_attribute = lambda *_: True\n\n    def skips(self)",
         OF_TEMPLATE + "the_sandbox_hides_the_row",
@@ -64,7 +64,7 @@ MUTANTS = (
     one(
         "render-one-freezes-all",
         "one bad member does not freeze the file",
-        "src/trex_paxos/render/origins.py",
+        "src/trex_paxos/agent/render/origins.py",
         "(why, exc=error)",
         "(why)",
         OF_TEMPLATE + "a_missing_field_leaves_out_only_its_member",
@@ -80,7 +80,7 @@ MUTANTS = (
     one(
         "render-runs-on-after-skipping",
         "one bad member does not take others out of the file",
-        "src/trex_paxos/render/skipping.py",
+        "src/trex_paxos/agent/render/skipping.py",
         "if self._has_skipped:",
         "if False:",
         "render/test_cost.py::test_a_member_is_judged_in_the_place_that_it_finally_gets",

@@ -6,7 +6,7 @@ from tests.mutants.tree import one
 GRANTS = "trex_core/access/grants.py"
 READING = "trex_core/access/reading.py"
 ROLES = "trex_core/access/roles.py"
-AUTHORITY = "dashboard/admin/authority.py"
+AUTHORITY = "src/trex_paxos/admin/authority.py"
 REPLICA = "voters/server/replica.py"
 REQUESTS = "voters/server/requests.py"
 GRANT = "core/test_grants.py::test_"
@@ -19,7 +19,7 @@ STATUS = RULE + "status_and_levels_hold_no_counts_and_no_other_names"
 VOTER = "voters/server/test_read_limits.py::test_"
 CUT = VOTER + "lists_and_ranges_are_cut_and_names_outside_are_refused"
 HIDDEN = VOTER + "the_claims_and_the_listeners_of_others_do_not_show"
-ISSUE = "dashboard/admin/test_authority.py::test_"
+ISSUE = "src/trex_paxos/admin/test_authority.py::test_"
 
 _EDITS = (
     ("uri-drops-it", "the URI has the read prefixes", GRANTS, '    pairs += [("read", prefix) for prefix in grant.read_prefixes]\n', "", GRANT + "the_uri_keeps_limits_and_rights"),
@@ -75,8 +75,8 @@ _EDITS = (
     ("voter-tells-of-rings", "a voter refuses the rings of others", REPLICA, "return why_not_answer(grant, self.machine.state, query)", 'return ""', VOTER + "a_member_joins_its_own_ring_and_sees_no_other"),
     ("voter-whole-status", "a voter cuts its status", REQUESTS, "status_within(client.holder.grant, self._status(client, request))", "self._status(client, request)", HIDDEN),
     ("voter-whole-levels", "a voter cuts the levels", REQUESTS, "levels_within(client.holder.grant, self._levels.view())", "self._levels.view()", HIDDEN),
-    ("barrier-seems-open", "a barrier outside is refused", "voters/client/recipes.py", "if not may_read(grant, self._name):", "if False:", VOTER + "locks_and_recipes_work_within_the_limit"),
-    ("plan-on-a-cut-list", "a plan needs all plans of its ring", "voters/client/plans/view.py", "if not may_read(grant, start):", "if False:", VOTER + "a_member_joins_its_own_ring_and_sees_no_other"),
+    ("barrier-seems-open", "a barrier outside is refused", "src/trex_paxos/client/recipes.py", "if not may_read(grant, self._name):", "if False:", VOTER + "locks_and_recipes_work_within_the_limit"),
+    ("plan-on-a-cut-list", "a plan needs all plans of its ring", "src/trex_paxos/client/plans/view.py", "if not may_read(grant, start):", "if False:", VOTER + "a_member_joins_its_own_ring_and_sees_no_other"),
     ("replaced-ring", "a waiting question is judged again", "voters/server/sliced/ring_reads.py", " or not may_read_ring(grant, machine.state, read.ring)", "", VOTER + "a_ring_that_is_replaced_while_a_question_waits_is_not_shown"),
     ("archive-serves-it", "an archive serves only who has the stream", "voters/archive/server.py", "if not grant.has_stream or session", "if session", "e2e/security/test_limited_commands.py::test_a_writer_that_follows_needs_one_folder_and_a_limited_one_is_told_why_not"),
     ("gets-the-stream-key", "only who has the stream gets its key", AUTHORITY, "        if grant.has_stream:\n", "        if True:\n", ISSUE + "a_writer_that_follows_has_the_stream_key_through_renewal_and_rotation"),

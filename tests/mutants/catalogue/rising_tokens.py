@@ -6,15 +6,15 @@ MUTANTS = (
     one(
         "restore-ignores-the-clock",
         "a second restore of one backup repeats no fencing token",
-        "dashboard/cli/commands/cluster.py",
+        "src/trex_paxos/cli/commands/cluster.py",
         ".after(slot_of_clock(time.time()))",
         "",
-        "dashboard/cli/test_recovery.py::test_a_restore_starts_above_those_of_earlier_hours",
+        "src/trex_paxos/cli/test_recovery.py::test_a_restore_starts_above_those_of_earlier_hours",
     ),
     one(
         "restore-import-lowers-revisions",
         "an import from etcd does not lower revisions unasked",
-        "src/trex_paxos/etcd/cli/move.py",
+        "add_ons/etcd/cli/move.py",
         "if is_first and not self._permits.lower_revisions:",
         "if False:",
         "etcd/moving/test_moving.py::test_only_the_first_import_needs_the_permission_for_lower_revisions",

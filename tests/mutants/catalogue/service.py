@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-_SERVICE = "src/trex_paxos/service/"
+_SERVICE = "add_ons/service/"
 _MACHINE, _STATE = "service/test_machine.py::test_", "service/test_state.py::test_"
 _MOMENT = _MACHINE + "time_and_chance_come_from_the_log_also_after_a_restore"
 _LEVEL = _MACHINE + "a_command_of_a_new_level_waits_for_the_raise_at_old_and_new_replicas_alike"

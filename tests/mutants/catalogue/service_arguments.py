@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-_SERVICE = "src/trex_paxos/service/"
+_SERVICE = "add_ons/service/"
 
 MUTANTS = (
     one(
@@ -17,7 +17,7 @@ MUTANTS = (
     one(
         "short-command-overtakes",
         "the commands of a client are proposed in their order",
-        "src/trex_paxos/service/voter/long_calls.py",
+        "add_ons/service/voter/long_calls.py",
         "client not in self._commands and not is_long",
         "not is_long",
         "service/voter/test_long_calls.py::test_the_loop_answers_while_a_call_is_read",

@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-_SNAPSHOTS = "src/trex_paxos/service/snapshots/"
+_SNAPSHOTS = "add_ons/service/snapshots/"
 _TEST = "service/test_migration.py::test_"
 _VERSIONS = "service/objects/test_new_versions.py::test_"
 _MISREAD = _VERSIONS + "what_would_be_misread_stops_the_start"

@@ -8,7 +8,7 @@ _NAMED = _EDITS + "test_each_edit_is_named"
 _CANNOT_TELL = _EDITS + "test_without_a_source_or_fingerprints_the_rehearsal_cannot_tell"
 _TRUE = "the rehearsal never says unchanged of something changed"
 _FINGERPRINT = "src/trex_paxos/runtime/code_fingerprint.py"
-_REHEARSAL = "src/trex_paxos/service/cli/rehearsal.py"
+_REHEARSAL = "add_ons/service/cli/rehearsal.py"
 
 MUTANTS = (
     one(
@@ -32,7 +32,7 @@ MUTANTS = (
     one(
         "rehearsal-passes-misread-calls",
         "code that misreads the old calls is not deployed beside the old code",
-        "src/trex_paxos/service/cli/service.py",
+        "add_ons/service/cli/service.py",
         "not found.starts or (found.calls and not is_after_stop)",
         "not found.starts",
         _TESTS + "test_code_that_would_misread_the_old_calls_needs_a_stop",
@@ -48,7 +48,7 @@ MUTANTS = (
     one(
         "unchanged-despite-a-constant",
         _TRUE,
-        "src/trex_paxos/service/calls/edits.py",
+        "add_ons/service/calls/edits.py",
         "now.constants.get(name) != checksum",
         "name not in now.constants",
         _NAMED + "[constant from a file]",
@@ -88,7 +88,7 @@ MUTANTS = (
     one(
         "typed-hook-below-its-level",
         "below level 9, a typed state is restored as 0.4.0 restores it",
-        "src/trex_paxos/service/snapshots/changes/typed_state.py",
+        "add_ons/service/snapshots/changes/typed_state.py",
         "migrator.is_always_asked &= may_always_ask",
         "pass",
         _EDITS + "test_a_hook_that_is_always_asked_gets_a_typed_state_from_level_9_on[8]",

@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-_SERVICE = "src/trex_paxos/service/"
+_SERVICE = "add_ons/service/"
 _TRIAL, _OBJECTS = "service/test_trial.py::test_", "service/objects/test_"
 _WIDE = (
     "service/test_properties.py::"

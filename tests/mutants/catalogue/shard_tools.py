@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-COMMANDS = "src/trex_paxos/service/cli/shards.py"
+COMMANDS = "add_ons/service/cli/shards.py"
 FAULTS = "service/tools/test_shards.py::test_faults_are_noticed_and_repaired_only_with_consent"
 GROUPS = "service/tools/test_groups.py::test_"
 
@@ -10,7 +10,7 @@ MUTANTS = (
     one(
         "shard-tools-backups-across-a-move",
         "backups between which a bucket has moved are not kept",
-        "src/trex_paxos/service/cli/backups.py",
+        "add_ons/service/cli/backups.py",
         "all(a.table == b.table for",
         "all(True for",
         GROUPS + "backups_are_taken_again_if_a_bucket_moves",
@@ -18,7 +18,7 @@ MUTANTS = (
     one(
         "shard-tools-raise-unchecked",
         "no group is raised while one is not ready",
-        "src/trex_paxos/service/cli/upgrade.py",
+        "add_ons/service/cli/upgrade.py",
         "    if checks.failed:\n",
         "    if False:\n",
         GROUPS + "no_group_is_raised_until_all_are_ready",
@@ -42,7 +42,7 @@ MUTANTS = (
     one(
         "shard-tools-replica-reads-frozen",
         "a read replica does not answer for a frozen bucket",
-        "src/trex_paxos/service/listener/read_replica.py",
+        "add_ons/service/listener/read_replica.py",
         "found := machine.instance_of(bucket), Moved",
         "found := machine.instance.instances.get(bucket) or machine.instance_of(bucket), Moved",
         "service/testing/test_sharded.py::test_a_replica_answers_only_while_its_group_serves_the_bucket",

@@ -33,7 +33,7 @@ REAL = "e2e/security/test_users.py::test_a_password_from_the_login_to_the_remova
 BOTH = UNIT + "a_certificate_and_a_password_can_both_be_demanded"
 UNSET = UNIT + "nobody_is_a_user_whose_password_is_not_set_yet"
 WAYS = "e2e/security/test_cert_auth.py::test_every_way_in_needs_both"
-ROLES = "src/trex_paxos/etcd/importer/roles.py"
+ROLES = "add_ons/etcd/importer/roles.py"
 NO_WIDER = "etcd/tools/test_etcd_roles.py::test_no_right_is_wider_and_each_loss_is_named"
 
 # fmt: off
@@ -45,12 +45,12 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("cert-auth-no-password", "with --client-cert-auth, a user with a password must send it", GUARD, "self.needs_certificate and self.users.has_password(foreigner.name)", "False", BOTH),
     ("cert-auth-unasked", "without --client-cert-auth, a user's certificate is enough", GUARD, "self.needs_certificate and self.users.has_password", "self.users.has_password", PROOF),
     ("cert-auth-guess-http", "HTTP checks no password of a caller without a certificate", GUARD, "        self.check_login(shown)\n", "", UNIT + "without_a_certificate_no_password_is_checked"),
-    ("cert-auth-guess-etcd", "etcd's port gives no token to a caller without a certificate", "src/trex_paxos/etcd/guard.py", "guard.check_login(shown)", "pass", WAYS),
+    ("cert-auth-guess-etcd", "etcd's port gives no token to a caller without a certificate", "add_ons/etcd/guard.py", "guard.check_login(shown)", "pass", WAYS),
     ("cert-auth-not-http", "--client-cert-auth holds at the HTTP port", "listeners/http/service.py", "        needs_certificate=callers.needs_certificate,\n", "", WAYS),
-    ("cert-auth-not-etcd", "--client-cert-auth holds at the etcd port", "src/trex_paxos/etcd/process.py", "            needs_certificate=callers.needs_certificate,\n", "", WAYS),
+    ("cert-auth-not-etcd", "--client-cert-auth holds at the etcd port", "add_ons/etcd/process.py", "            needs_certificate=callers.needs_certificate,\n", "", WAYS),
     ("cert-auth-plain-port", "--client-cert-auth leaves no port without TLS", PORTS_SETUP, "if port.address and not port.has_tls:", "if False:", PORTS + "certificates_are_demanded_at_every_port_or_not_at_all"),
     ("unset-admits", "nobody is a user whose password is not set yet", LOGINS, " if not user.is_locked}", "}", UNSET),
-    ("unset-is-lost", "new rights do not unlock a user", "dashboard/cli/commands/user.py", "is_locked=is_locked", "is_locked=False", UNSET),
+    ("unset-is-lost", "new rights do not unlock a user", "src/trex_paxos/cli/commands/user.py", "is_locked=is_locked", "is_locked=False", UNSET),
     ("etcd-reads-all", "a right of etcd on a prefix limits reading too", ROLES, "_as_limit(reads))", "())", NO_WIDER),
     ("etcd-write-only", "a right to write gives no right to read", ROLES, "_shortest(shared_prefixes(reads, writes))", "writes", NO_WIDER),
     ("etcd-read-only", "a right to read gives no right to write", ROLES, ' if kind != "READ"]', "]", NO_WIDER),
@@ -73,10 +73,10 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("copied", "no two users have one token", USERS, "len(set(passwords)) < len(passwords)", "False", UNIT + "the_command_keeps_the_file_secret_and_changes_nothing_if_it_refuses"),
     ("mistake-is-a-guess", "an old password holds up nobody", LOGINS, "                self._note_wrong(mistake)\n", "                pass\n", UNIT + "a_repeated_mistake_is_no_guess"),
     ("fast-guess", "guessing is slowed down", LOGINS, "            if token:\n", "            if True:\n", UNIT + "a_guess_holds_up_only_its_address_and_name"),
-    ("before-login", "few calls need no token", "src/trex_paxos/etcd/guard.py", " and visitor.is_before_login", "", REAL),
+    ("before-login", "few calls need no token", "add_ons/etcd/guard.py", " and visitor.is_before_login", "", REAL),
     ("above-the-listener", "the write credentials limit reads over HTTP", AUTH, "[CEILING] = caller.ceiling", "[CEILING] = None", REAL),
     ("old-rights-http", "a stream of HTTP ends with its rights", AUTH, "self._guard.admit(shown) != caller", "not self._guard.admit(shown)", REAL),
-    ("old-rights-etcd", "a stream of etcd ends with its rights", "src/trex_paxos/etcd/wire/calls.py", "self.admit(visitor) == grant", "self.admit(visitor) or True", REAL),
+    ("old-rights-etcd", "a stream of etcd ends with its rights", "add_ons/etcd/wire/calls.py", "self.admit(visitor) == grant", "self.admit(visitor) or True", REAL),
     ("tls-12", "TLS 1.2 needs a certificate that the operator has given", CREDENTIALS, "is_named or certificate is not None", "True", PORTS + "tls_12_needs_a_certificate_that_the_operator_has_named"),
     ("plain-http", "HTTP is plain text only with --http-insecure", BINDING, "(is_local(sock) or site.callers.is_insecure)", "True", PLAIN),
     ("plain-etcd", "etcd's API is plain text only with --etcd-insecure", "listeners/children/etcd_launcher.py", "(is_local(sock) or setup.callers.is_insecure)", "True", PLAIN),
@@ -88,8 +88,8 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("foreign-by-tls", "TLS trusts no authority that has left --client-ca", CREDENTIALS, "self.context, self.validity = context, validity", "_, self.validity = context, validity", PORTS + "a_changed_bundle_is_read_again_and_a_bad_one_is_refused"),
     ("foreign-with-role", "a foreign certificate may name no role of the cluster", CERTIFICATES, 'raise ConfigError("the certificate claims a cluster role, but comes from another authority")', 'return Foreigner("x", read.not_valid_after_utc.timestamp())', SIGNED),
     ("foreign-without-tls", "--client-ca is refused where it would protect nothing", PORTS_SETUP, "if client_ca and not has_tls:", "if False:", USELESS),
-    ("before-no-login", "without users, the member list needs a certificate", "src/trex_paxos/etcd/guard.py", "users is not None and visitor.is_before_login", "visitor.is_before_login", "etcd/test_guard.py::test_only_probes_need_no_certificate"),
-    ("probe-of-a-page", "no web page reads a probe", "src/trex_paxos/etcd/guard.py", "                guard.check_page(shown)\n", "", "etcd/test_guard.py::test_only_probes_need_no_certificate"),
+    ("before-no-login", "without users, the member list needs a certificate", "add_ons/etcd/guard.py", "users is not None and visitor.is_before_login", "visitor.is_before_login", "etcd/test_guard.py::test_only_probes_need_no_certificate"),
+    ("probe-of-a-page", "no web page reads a probe", "add_ons/etcd/guard.py", "                guard.check_page(shown)\n", "", "etcd/test_guard.py::test_only_probes_need_no_certificate"),
     ("ceiling-unread", "the limit of the write credentials is read", CERTIFICATES, "        return self._grant\n", "        return None\n", READS + "[users]"),
     ("ceiling-needs-writes", "the write credentials limit an HTTP port that only reads", PORTS_SETUP, "if (etcd or http_write) and (", "if http_write and (", READS + "[users]"),
     ("ceiling-on-unix", "the write credentials do not limit a Unix socket", PORTS_SETUP, " and not web.http.startswith(UNIX)", "", READS + "[unix]"),

@@ -1,12 +1,12 @@
-"""Mutants of the files in ``dashboard/cli/wrapper/``."""
+"""Mutants of the files in ``src/trex_paxos/cli/wrapper/``."""
 
 from tests.mutants.tree import one
 
-FRONT = "dashboard/cli/wrapper/front.py"
-JOB = "dashboard/cli/wrapper/job.py"
-KEEPER = "dashboard/cli/wrapper/keeper.py"
-TREES = "src/trex_paxos/partitions/cli/trees.py"
-TESTS = "dashboard/cli/test_locks.py"
+FRONT = "src/trex_paxos/cli/wrapper/front.py"
+JOB = "src/trex_paxos/cli/wrapper/job.py"
+KEEPER = "src/trex_paxos/cli/wrapper/keeper.py"
+TREES = "add_ons/partitions/cli/trees.py"
+TESTS = "src/trex_paxos/cli/test_locks.py"
 PARTITIONS = "partitions/tools/test_partitions.py"
 
 MUTANTS = (
@@ -72,6 +72,6 @@ MUTANTS = (
         KEEPER,
         " - overdue_s(held))",
         ")",
-        "dashboard/cli/test_locks.py::test_a_pause_counts_towards_the_time_that_a_command_has_to_stop",
+        "src/trex_paxos/cli/test_locks.py::test_a_pause_counts_towards_the_time_that_a_command_has_to_stop",
     ),
 )

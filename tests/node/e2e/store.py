@@ -22,10 +22,10 @@ from tests.node.e2e.ledger import SOON_S, Balancer, StoreLedger, use
 from tests.stream_server import StreamServer
 from tests.voters.client.watch.ports import Relay
 from trex_paxos import connect_blocking
+from trex_paxos.admin.ports import PortBlock
+from trex_paxos.client.plans.view import look_at_ring
 from trex_paxos.core.metadata.nodes import health
 from trex_paxos.core.metadata.nodes.status import status_of
-from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.voters.client.plans.view import look_at_ring
 
 PROGRAM = ROOT / "examples" / "ring_store.py"
 RING = "store"

@@ -34,8 +34,8 @@ from tests.e2e.operations.pods import (
 from tests.network import ip, own_network
 from tests.node.e2e.ledger import NOT_ANSWERED, PACE_S, answer
 from tests.readme import blocks
+from trex_paxos.client.locks import TTL_MS
 from trex_paxos.node.gateway import START_S
-from trex_paxos.voters.client.locks import TTL_MS
 
 OBJECTS = documents(ROOT / "deploy" / "store" / "statefulset.yaml")
 (POLICY,) = documents(ROOT / "deploy" / "store" / "networkpolicy.yaml")

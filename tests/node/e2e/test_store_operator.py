@@ -19,9 +19,9 @@ from tests.e2e.harness import Child, kill_all
 from tests.node.e2e.ledger import SOON_S, answer, send
 from tests.waiting import until
 from trex_paxos import connect_blocking
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.dashboard.health.gather import probes
+from trex_paxos.health.gather import probes
 
 PAGE = ROOT / "docs" / "add-ons" / "changing-ring.md"
 KEYS = [f"key-{number}" for number in range(30)]

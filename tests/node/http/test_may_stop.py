@@ -10,9 +10,9 @@ import pytest
 from tests.node.http.stamped_nodes import open_stamped
 from tests.node.stores import SOON_S, open_stores
 from tests.writes.answers import has_copies, is_current
+from trex_paxos.client.plans import may_stop
+from trex_paxos.client.plans.view import look
 from trex_paxos.core.metadata.nodes import faults, notes
-from trex_paxos.voters.client.plans import may_stop
-from trex_paxos.voters.client.plans.view import look
 
 pytestmark = pytest.mark.anyio
 _numbers = itertools.count(1)

@@ -15,15 +15,15 @@ from trex_paxos.core.metadata.nodes import faults, health, notes
 from trex_paxos.core.metadata.nodes.steps import request
 from trex_paxos.core.metadata.plans import Plan, failure_key, fetched_key, plan_of, plan_text
 from trex_paxos.core.metadata.rings.ring import Move
-from trex_paxos.dashboard.tui.app import DashApp
-from trex_paxos.dashboard.tui.placement import place, share
-from trex_paxos.dashboard.tui.replay import open_replay
-from trex_paxos.dashboard.tui.state.member_moves import Cause, moved
-from trex_paxos.dashboard.tui.state.view import View
-from trex_paxos.dashboard.tui.tabs.findings_strip import FindingsStrip
-from trex_paxos.dashboard.tui.tabs.members import MembersPane
-from trex_paxos.dashboard.tui.tabs.ring_findings import RingExaminer, in_words
-from trex_paxos.dashboard.tui.widgets.pane import Subject
+from trex_paxos.dashboard.app import DashApp
+from trex_paxos.dashboard.placement import place, share
+from trex_paxos.dashboard.replay import open_replay
+from trex_paxos.dashboard.state.member_moves import Cause, moved
+from trex_paxos.dashboard.state.view import View
+from trex_paxos.dashboard.tabs.findings_strip import FindingsStrip
+from trex_paxos.dashboard.tabs.members import MembersPane
+from trex_paxos.dashboard.tabs.ring_findings import RingExaminer, in_words
+from trex_paxos.dashboard.widgets.pane import Subject
 
 RECORDING = Path(__file__).parents[2] / "dashboard" / "recordings" / "nodes.trexrec.gz"
 LATER = View(now_ms=NOW_MS + 300_500)

@@ -18,14 +18,14 @@ from tests.command import Ran, advised, patient, said
 from tests.dashboard.with_machine import running
 from tests.node.stores import SOON_S, open_stores
 from trex_paxos import connect
+from trex_paxos.cli.commands import watch
+from trex_paxos.client.plans import may_stop
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.nodes.notes import zone_key
 from trex_paxos.core.metadata.nodes.view import holder_key
-from trex_paxos.dashboard.cli.commands import watch
-from trex_paxos.dashboard.health.gather import probes
+from trex_paxos.health.gather import probes
 from trex_paxos.testing import open_cluster
-from trex_paxos.voters.client.plans import may_stop
 
 DOCS = Path(__file__).parents[3] / "docs"
 

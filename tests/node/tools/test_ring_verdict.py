@@ -10,9 +10,9 @@ from tests.listeners.nodes import NodeFeed
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.core.metadata.nodes import faults, health
 from trex_paxos.core.metadata.rings import members_of, settings_in
-from trex_paxos.dashboard.health.evidence import ring_verdict
-from trex_paxos.dashboard.health.evidence.ring_verdict import RingJudge, RingVerdict, RingVerdicts
-from trex_paxos.dashboard.health.show.status_report import status_words
+from trex_paxos.health.evidence import ring_verdict
+from trex_paxos.health.evidence.ring_verdict import RingJudge, RingVerdict, RingVerdicts
+from trex_paxos.health.show.status_report import status_words
 
 
 def store(zones, down=""):

@@ -13,11 +13,11 @@ from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
 
+from trex_paxos.client.driver.driver import DEADLINE_S
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.queries import answer
 from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown
 from trex_paxos.core.wire.messages import Answer
-from trex_paxos.voters.driver.driver import DEADLINE_S
 
 CLUSTER = SimpleNamespace(timing=SimpleNamespace(lease_drift_ms=500), cluster_id_bytes=b"simulated")
 

@@ -9,9 +9,9 @@ import anyio
 
 from tests.partitions.simulation.clock import Loop
 from tests.partitions.simulation.driver import Driver
+from trex_paxos.client.api import Client
+from trex_paxos.client.leases import LeaseKeeper
 from trex_paxos.core.request_errors import TrexError
-from trex_paxos.voters.client.api import Client
-from trex_paxos.voters.client.leases import LeaseKeeper
 
 
 class Process:

@@ -13,11 +13,11 @@ from tests.partitions.simulation.judge import GROUP, KEYS
 from tests.partitions.simulation.process import Process
 from tests.partitions.simulation.program import PROGRESS_S, TTL_S, Worker
 from tests.partitions.simulation.world import QUIET_S, opened
+from trex_paxos.client.driver.connection_state import now_ms
 from trex_paxos.partitions.client.groups import default_name
 from trex_paxos.partitions.core.deaths import PROBATION_S_MIN, RECENT_MS
 from trex_paxos.partitions.core.failures import REST_S_MAX, REST_S_MIN
 from trex_paxos.partitions.core.planning import DRAINED_MS
-from trex_paxos.voters.driver.connection_state import now_ms
 
 pytestmark = pytest.mark.computes
 

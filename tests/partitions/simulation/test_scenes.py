@@ -10,7 +10,7 @@ import pytest
 from tests.partitions.simulation import scenes
 from tests.partitions.simulation.program import STOP_S, TTL_S, Worker
 from tests.partitions.simulation.world import opened
-from trex_paxos.voters.driver.driver import DEADLINE_S
+from trex_paxos.client.driver.driver import DEADLINE_S
 
 pytestmark = pytest.mark.computes
 

@@ -12,7 +12,7 @@ from tests.core.metadata.partitions.records import (
 )
 from tests.dashboard.health.evidence import evidence, said
 from trex_paxos.core.metadata.partitions.layout import Deaths, Mark, Trail, Troubles
-from trex_paxos.dashboard.health.show import doctor
+from trex_paxos.health.show import doctor
 from trex_paxos.partitions.core.view import info_of
 from trex_paxos.partitions.health import group_words
 

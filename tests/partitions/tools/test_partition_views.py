@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from trex_paxos.cli.wrapper import processes
 from trex_paxos.core.metadata.partitions.layout import Troubles
-from trex_paxos.dashboard.cli.wrapper import processes
 from trex_paxos.partitions.cli import trees, views
 from trex_paxos.partitions.core.view import GroupInfo, PartitionInfo, WorkerInfo
 

@@ -16,11 +16,11 @@ import pytest
 
 from tests.command import TREX, Ran, trex
 from tests.waiting import SOON_S, until
+from trex_paxos.cli import common
+from trex_paxos.cli.wrapper.job import LOST
+from trex_paxos.client.blocking import connect_blocking
 from trex_paxos.core.metadata.kv.commands import KvRevoke
-from trex_paxos.dashboard.cli import common
-from trex_paxos.dashboard.cli.wrapper.job import LOST
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.voters.client.blocking import connect_blocking
 
 NOTE = 'echo "$TREX_PARTITION_GROUP $TREX_PARTITION $TREX_FENCING_TOKEN $$" >> starts'
 PLAIN = f"{NOTE}; exec sleep 999"

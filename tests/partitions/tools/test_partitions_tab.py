@@ -9,8 +9,8 @@ from tests.dashboard import samples
 from tests.dashboard.fakes import FakeFeed, FakeListener, opens
 from tests.dashboard.pictures import screen_text
 from trex_paxos.core.metadata.partitions.layout import Troubles
-from trex_paxos.dashboard.health.evidence.heard import Clock, Followed
-from trex_paxos.dashboard.tui.app import DashApp
+from trex_paxos.dashboard.app import DashApp
+from trex_paxos.health.evidence.heard import Clock, Followed
 from trex_paxos.partitions.tui import group_watch
 from trex_paxos.partitions.tui.tab import NO_GROUPS
 

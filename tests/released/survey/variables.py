@@ -6,7 +6,7 @@ import ast
 from collections.abc import Iterator
 from pathlib import Path
 
-FOLDERS = ("trex_core", "voters", "listeners", "dashboard", "src")
+FOLDERS = ("add_ons", "trex_core", "voters", "listeners", "dashboard", "src")
 ENVIRONMENTS = {"os.environ", "environ"}
 READERS = {"os.environ.get", "environ.get", "os.getenv", "getenv"}
 

@@ -11,8 +11,8 @@ import pytest
 
 from tests.releases import ROOT, WITH_SERVICES, check_out, environment_of
 from trex_paxos import connect_service
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.dashboard.local import LOGS_FOLDER, LocalCluster
-from trex_paxos.voters.driver.driver import open_driver
 from trex_paxos.voters.storage.snapshots import snapshot_name
 
 DEADLINE_S = 90

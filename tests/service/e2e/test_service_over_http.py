@@ -15,10 +15,10 @@ from tests.e2e.harness import DEADLINE_S
 from tests.etcd.processes import event, start
 from tests.releases import ROOT
 from tests.service.e2e.service_voters import BOOKING, Voters, shops, three_voters
+from trex_paxos.admin.ports import PortBlock
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.access import Grant
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster
-from trex_paxos.voters.driver.driver import open_driver
 
 __all__ = ["shops"]
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]

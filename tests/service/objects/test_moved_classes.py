@@ -21,7 +21,7 @@ MOVE = Move(1, 2, ("a",), ("b",))
         (MOVE, {"__annotations__": {"held": Move | None}}, f"{RING}:Move"),
         (MOVE, {"state_packages": (RING,)}, f"{RING}:Move"),
         (key_token, {"state_packages": (RING,)}, f"{RING}:key_token"),
-        (Rows(1, (2,)), {"state_packages": ("trex_paxos",)}, "trex_paxos.voters.client.api:Rows"),
+        (Rows(1, (2,)), {"state_packages": ("trex_paxos",)}, "trex_paxos.client.api:Rows"),
         (Route("mail", "0", "a", None, 7), {"state_packages": (GROUPS,)}, f"{GROUPS}:Route"),
     ],
 )

@@ -18,18 +18,18 @@ from tests.linear.machines import ROOT
 from tests.service.shards.sets import WAIT_S, group_set
 from tests.waiting import until_async
 from trex_paxos import connect_service, connect_service_blocking
+from trex_paxos.admin.authority import read_authority
+from trex_paxos.client.driver import driver
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, Unauthorized, Unavailable
 from trex_paxos.core.wire.messages import Outcome
-from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.service import command, proxies
 from trex_paxos.service.proxies import resolve_call
 from trex_paxos.service.shards import router
 from trex_paxos.service.shards.groups import find_groups
 from trex_paxos.service.shards.router import Router
-from trex_paxos.voters.driver import driver
 from trex_paxos.voters.net.clients import ClientConnection
 
 ANN, BOB = name_in(0), name_in(255)

@@ -11,9 +11,9 @@ import pytest
 from tests.e2e.harness import config_of
 from tests.service.testing import planted
 from trex_paxos import connect_service
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.service.testing.surroundings import environment
-from trex_paxos.voters.driver.driver import open_driver
 
 ROOT = Path(__file__).parents[3]
 

@@ -16,8 +16,8 @@ from tests.command import Ran
 from tests.credentials import folder
 from tests.service.voter.test_proxies import Accounts
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
+from trex_paxos.cli.commands.voters import tables_of
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.dashboard.cli.commands.voters import tables_of
 from trex_paxos.service import query
 from trex_paxos.service.cli import call
 from trex_paxos.service.machine import ServiceMachine

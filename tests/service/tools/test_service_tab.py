@@ -13,13 +13,13 @@ from trex_paxos.core.metadata.commands import ConfigEntry
 from trex_paxos.core.metadata.state import EMPTY, state_of
 from trex_paxos.core.monitoring.services import pack_buckets
 from trex_paxos.core.wire.messages import Ballot, MethodFigures, ServiceFigures
-from trex_paxos.dashboard.health.evidence.heard import Clock, Reported
-from trex_paxos.dashboard.tui.app import DashApp
-from trex_paxos.dashboard.tui.replay import open_replay
-from trex_paxos.dashboard.tui.state.service_view import METHODS_MAX, RATE_MS, with_page
-from trex_paxos.dashboard.tui.state.view import reduce
-from trex_paxos.dashboard.tui.tabs.service import ServicePane
-from trex_paxos.dashboard.tui.widgets.header import Tabs
+from trex_paxos.dashboard.app import DashApp
+from trex_paxos.dashboard.replay import open_replay
+from trex_paxos.dashboard.state.service_view import METHODS_MAX, RATE_MS, with_page
+from trex_paxos.dashboard.state.view import reduce
+from trex_paxos.dashboard.tabs.service import ServicePane
+from trex_paxos.dashboard.widgets.header import Tabs
+from trex_paxos.health.evidence.heard import Clock, Reported
 
 OLD, NEW = Ballot(0, 1, 1), Ballot(0, 2, 2)
 

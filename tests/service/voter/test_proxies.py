@@ -20,6 +20,7 @@ from tests.credentials import folder, issue
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
 from tests.voters.server.test_feature_levels import Counter
 from trex_paxos import connect, connect_service, connect_service_blocking, open_driver
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.calls import (
     Declined,
@@ -41,7 +42,6 @@ from trex_paxos.voters import (
     Unavailable,
     resolve_call,
 )
-from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.net.clients import ClientConnection
 from trex_paxos.voters.server import voter as server
 

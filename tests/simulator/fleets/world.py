@@ -27,16 +27,16 @@ from tests.simulator.judge import Hold, Violation
 from tests.simulator.options import Options
 from tests.simulator.voter import Voter
 from tests.simulator.world import TENANTS_FROM, World
+from trex_paxos.client import Client
+from trex_paxos.client.driver import connection, dispatcher, fleet, spares
+from trex_paxos.client.driver.driver import contact_of
+from trex_paxos.client.driver.relayed import NoRelay
+from trex_paxos.client.leases import LeaseKeeper
 from trex_paxos.core.cluster import TimingConfig
 from trex_paxos.core.paxos.state import Leader
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.core.wire.messages import Renew, StatusRequest, Submit
 from trex_paxos.runtime.net import progress
-from trex_paxos.voters.client import Client
-from trex_paxos.voters.client.leases import LeaseKeeper
-from trex_paxos.voters.driver import connection, dispatcher, fleet, spares
-from trex_paxos.voters.driver.driver import contact_of
-from trex_paxos.voters.driver.relayed import NoRelay
 from trex_paxos.voters.net import crowds
 from trex_paxos.voters.server import leadership
 from trex_paxos.voters.server.admin import successors

@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 import anyio
 
 from tests.partitions.simulation.process import Process
+from trex_paxos.client.holding.health import Outcome
+from trex_paxos.client.holding.probes import CheckFailedError
 from trex_paxos.core.metadata.commands import MemberUpdate, encode_command
-from trex_paxos.voters.client.holding.health import Outcome
-from trex_paxos.voters.client.holding.probes import CheckFailedError
 
 SLOW_S = 2
 ILLS = ("fails", "hangs", "is slow", "says no", "is refused")

@@ -9,10 +9,10 @@ from functools import partial
 from tests.simulator.overload.trial import Write
 from tests.simulator.process import holder_of
 from tests.simulator.world import World
+from trex_paxos.client.driver.pipeline import PendingCommand, Pipeline
+from trex_paxos.client.driver.send_window import SendWindow
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.wire.messages import ClientReply, Kind, Outcome, OutcomeStatus, Submit
-from trex_paxos.voters.driver.pipeline import PendingCommand, Pipeline
-from trex_paxos.voters.driver.send_window import SendWindow
 
 
 class Client:

@@ -17,6 +17,7 @@ from tests.e2e.harness import put
 from tests.runtime.test_fanout import CLUSTER, node
 from tests.voters.here import SOON_S, Here, some_cluster
 from tests.waiting import until_async
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.wire.frames import Identity, decode_stream, encode_body
 from trex_paxos.core.wire.messages import (
@@ -28,7 +29,6 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.net.fanout import AskedOtherError, open_feed
 from trex_paxos.voters.archive import stream_relay as module
-from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.net.archive_channel import (
     CONFIRMED,
     RENEWAL,

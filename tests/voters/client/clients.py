@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from tests.credentials import folder
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
+from trex_paxos.client import wait_applied
 from trex_paxos.voters import connect
-from trex_paxos.voters.client import wait_applied
 from trex_paxos.voters.server import voter as server
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-import trex_paxos.voters.client.base
+import trex_paxos.client.base
 from tests.credentials import folder
 from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.core.metadata.commands import BytesEntry, ConfigEntry
@@ -58,7 +58,7 @@ async def test_bytes_that_are_text_need_no_level():
 
 
 async def test_what_only_a_newer_version_can_read_is_told_so(monkeypatch):
-    client = trex_paxos.voters.client.base
+    client = trex_paxos.client.base
 
     def newer(_):
         raise client.CommandError("Invalid value 99")

@@ -15,10 +15,10 @@ import pytest
 
 from tests.company import certificate
 from tests.voters.here import SOON_S
-from trex_paxos.voters.client.holding import probes
-from trex_paxos.voters.client.holding.checks import Checker
-from trex_paxos.voters.client.holding.health import Outcome, Result
-from trex_paxos.voters.client.holding.probes import Command
+from trex_paxos.client.holding import probes
+from trex_paxos.client.holding.checks import Checker
+from trex_paxos.client.holding.health import Outcome, Result
+from trex_paxos.client.holding.probes import Command
 
 pytestmark = pytest.mark.anyio
 PASSED = Result(Outcome.PASSED)

@@ -16,6 +16,24 @@ from tests.stream_server import StreamServer
 from tests.voters.fake_gateway import CLUSTER_ID, Do, FakeCluster
 from tests.voters.held_clock import HeldClock
 from tests.voters.here import SOON_S, Here, some_cluster
+from trex_paxos.client import (
+    Compacted,
+    Failed,
+    Fenced,
+    NoQuorum,
+    OutcomeUnknown,
+    Rejected,
+    TooLarge,
+    TrexError,
+    Unavailable,
+    connect,
+    connect_blocking,
+    open_driver,
+)
+from trex_paxos.client import leases as keeper
+from trex_paxos.client.driver import connection as link_module
+from trex_paxos.client.driver.connection import _Link, _LinkLost
+from trex_paxos.client.driver.driver import PAUSE_S_MAX, QUERY_BYTES_MAX, Driver
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.wire.frames import Channel, Identity, encode_body, frame
@@ -31,24 +49,6 @@ from trex_paxos.core.wire.messages import (
     StatusRequest,
 )
 from trex_paxos.voters import do
-from trex_paxos.voters.client import (
-    Compacted,
-    Failed,
-    Fenced,
-    NoQuorum,
-    OutcomeUnknown,
-    Rejected,
-    TooLarge,
-    TrexError,
-    Unavailable,
-    connect,
-    connect_blocking,
-    open_driver,
-)
-from trex_paxos.voters.client import leases as keeper
-from trex_paxos.voters.driver import connection as link_module
-from trex_paxos.voters.driver.connection import _Link, _LinkLost
-from trex_paxos.voters.driver.driver import PAUSE_S_MAX, QUERY_BYTES_MAX, Driver
 
 pytestmark = pytest.mark.anyio
 

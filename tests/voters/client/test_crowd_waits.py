@@ -9,11 +9,11 @@ import pytest
 
 from tests.command import TREX
 from tests.waiting import until_async
+from trex_paxos.client import crowd_waits
+from trex_paxos.client.holding import holder, plain
 from trex_paxos.core.request_errors import NoQuorum, Rejected
 from trex_paxos.core.wire.messages import StatusRequest
 from trex_paxos.testing import open_cluster
-from trex_paxos.voters.client import crowd_waits
-from trex_paxos.voters.client.holding import holder, plain
 from trex_paxos.voters.net.crowds import Crowds
 
 pytestmark = pytest.mark.anyio

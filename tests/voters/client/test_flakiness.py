@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from trex_paxos.agent.settings import MemberTable
-from trex_paxos.voters.client.holding.agent_holder import AgentHolder, HolderState
-from trex_paxos.voters.client.holding.health import Outcome, Result
+from trex_paxos.client.holding.agent_holder import AgentHolder, HolderState
+from trex_paxos.client.holding.health import Outcome, Result
 
 pytestmark = pytest.mark.anyio
 FLAKY, STEADY = "client.member.check_flaky", "client.member.check_steady"

@@ -4,9 +4,9 @@ from itertools import groupby, product
 
 import pytest
 
+from trex_paxos.client.holding.decisions import Id, Sighting, wait_after, with_health
+from trex_paxos.client.holding.health import STOPPED, Outcome, Result, Rules, failed_server
 from trex_paxos.core.metadata.members.marks import Cause, Marks
-from trex_paxos.voters.client.holding.decisions import Id, Sighting, wait_after, with_health
-from trex_paxos.voters.client.holding.health import STOPPED, Outcome, Result, Rules, failed_server
 
 OUTCOMES = {".": Outcome.PASSED, "n": Outcome.NO, "c": Outcome.CLOSED, "e": Outcome.ERROR}
 LETTERS = {Cause.STARTING: "s", Cause.OVERDUE: "O", Cause.STANDBY: "y", Cause.BROKEN: "B"}

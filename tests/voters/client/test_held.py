@@ -9,6 +9,7 @@ from tests.credentials import folder, issue
 from tests.voters.client.test_locks import LONG_MS, client_of, here  # noqa: F401 - a fixture
 from tests.voters.held_clock import HeldClock
 from tests.voters.here import SOON_S
+from trex_paxos.client import locks
 from trex_paxos.core.access import Grant
 from trex_paxos.voters import (
     ConnectionState,
@@ -20,7 +21,6 @@ from trex_paxos.voters import (
     do,
     when,
 )
-from trex_paxos.voters.client import locks
 
 # ruff: noqa: F811 - the fixture
 pytestmark = pytest.mark.anyio
@@ -38,7 +38,7 @@ def claims_of(client):
 
 async def test_a_block_that_outlasts_its_lease_without_a_pause_is_fenced(here, monkeypatch):
     clock = HeldClock(monkeypatch)
-    monkeypatch.setattr("trex_paxos.voters.client.leases.SLEPT_S", 600)  # no timer finds it
+    monkeypatch.setattr("trex_paxos.client.leases.SLEPT_S", 600)  # no timer finds it
 
     def in_a_thread():
         with connect_blocking(here.cluster, folder(here.cluster), deadline_s=SOON_S) as client:

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.waiting import until_async
-from trex_paxos.dashboard.health.gather.member_probe import read_members
+from trex_paxos.health.gather.member_probe import read_members
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Rejected, do
 

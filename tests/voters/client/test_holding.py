@@ -14,11 +14,11 @@ from tests.voters.client.test_registration import ID, limited
 from tests.voters.held_clock import HeldClock
 from tests.voters.here import SOON_S
 from tests.waiting import until_async
+from trex_paxos.client.holding import holder
 from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.marks import marks_of
 from trex_paxos.core.metadata.members.serving import is_suspect
 from trex_paxos.voters import Rejected, do
-from trex_paxos.voters.client.holding import holder
 
 # ruff: noqa: F811 - the fixture
 pytestmark = pytest.mark.anyio

@@ -10,11 +10,11 @@ import anyio
 import pytest
 
 from tests.voters.held_clock import HeldClock
+from trex_paxos.client.driver.connection_state import clock_s
+from trex_paxos.client.leases import LeaseKeeper
 from trex_paxos.core.cluster import TimingConfig
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Fenced, Unavailable
-from trex_paxos.voters.client.leases import LeaseKeeper
-from trex_paxos.voters.driver.connection_state import clock_s
 
 pytestmark = pytest.mark.anyio
 TTL_MS = 60_000

@@ -11,6 +11,9 @@ from anyio.lowlevel import checkpoint
 
 from tests.credentials import folder, issue
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
+from trex_paxos.client.base import keeper_of
+from trex_paxos.client.driver.connection_state import clock_s
+from trex_paxos.client.locks import hold
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import ClaimPut, LeaseGrant
 from trex_paxos.voters import (
@@ -25,9 +28,6 @@ from trex_paxos.voters import (
     connect_blocking,
     do,
 )
-from trex_paxos.voters.client.base import keeper_of
-from trex_paxos.voters.client.locks import hold
-from trex_paxos.voters.driver.connection_state import clock_s
 from trex_paxos.voters.server import voter
 
 pytestmark = pytest.mark.anyio

@@ -12,11 +12,11 @@ from tests.credentials import folder, issue
 from tests.voters.client.clients import client_of, here  # noqa: F401 - a fixture
 from tests.voters.fake_gateway import FakeCluster
 from tests.voters.here import SOON_S
+from trex_paxos.client import base
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata import commands, open_lists
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Unavailable, connect, do
-from trex_paxos.voters.client import base
 
 pytestmark = pytest.mark.anyio
 TTL_MS = 600_000

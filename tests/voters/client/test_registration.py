@@ -13,6 +13,7 @@ from tests.credentials import issue
 from tests.voters.client.test_locks import LONG_MS, client_of, here  # noqa: F401 - a fixture
 from tests.voters.held_clock import HeldClock
 from tests.voters.here import SOON_S
+from trex_paxos.client.holding import plain
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import LeaseGrant, Txn
 from trex_paxos.core.metadata.plans import failure_key
@@ -26,7 +27,6 @@ from trex_paxos.voters import (
     Unauthorized,
     connect,
 )
-from trex_paxos.voters.client.holding import plain
 
 # ruff: noqa: F811 - the fixture
 pytestmark = pytest.mark.anyio

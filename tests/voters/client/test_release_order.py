@@ -17,9 +17,9 @@ from tests.voters.client.test_locks import (  # noqa: F401 - `here` is a fixture
     here,
 )
 from tests.voters.here import SOON_S
+from trex_paxos.client import locks
+from trex_paxos.client.base import keeper_of
 from trex_paxos.voters import Fenced, Unauthorized, connect_blocking
-from trex_paxos.voters.client import locks
-from trex_paxos.voters.client.base import keeper_of
 
 # ruff: noqa: F811 - the fixture
 pytestmark = pytest.mark.anyio

@@ -10,11 +10,11 @@ import pytest
 
 from tests.credentials import folder
 from tests.voters.fake_gateway import Do, FakeCluster
+from trex_paxos.client import Client
 from trex_paxos.core.metadata.commands import ConfigEntry, Done, Lease, Member, TxnDone
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.voters import OutcomeUnknown, Rejected, connect, connect_blocking, do, when
-from trex_paxos.voters.client import Client
 
 pytestmark = pytest.mark.anyio
 

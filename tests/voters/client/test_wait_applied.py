@@ -13,11 +13,11 @@ from tests.credentials import folder
 from tests.voters.client.clients import client_of, wait_long_for_answers
 from tests.voters.client.test_plans import Asker
 from tests.voters.here import SOON_S, Here, some_cluster
+from trex_paxos.client import wait_applied
 from trex_paxos.core.request_errors import Behind
 from trex_paxos.core.stream import roster
 from trex_paxos.core.wire.messages import AppliedWait, LeaseHolder
 from trex_paxos.listeners import open_listener
-from trex_paxos.voters.client import wait_applied
 from trex_paxos.voters.server.listener_waits import ListenerWaits
 
 pytestmark = pytest.mark.anyio

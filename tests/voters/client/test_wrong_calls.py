@@ -19,6 +19,7 @@ import pytest
 
 from tests.readme import README, blocks
 from trex_paxos import connect, connect_blocking, open_voter
+from trex_paxos.client.driver.connection_state import clock_s
 from trex_paxos.runtime.aio.loop_thread import LoopThread
 from trex_paxos.testing import open_cluster, open_cluster_blocking
 from trex_paxos.voters import (
@@ -32,7 +33,6 @@ from trex_paxos.voters import (
     do,
     when,
 )
-from trex_paxos.voters.driver.connection_state import clock_s
 
 SOON_S = 30
 LONG_MS = 600_000

@@ -10,14 +10,14 @@ from threading import Event
 from tests.credentials import papers
 from tests.voters.archive.scenes import CONFIG, WHO
 from tests.voters.storage.journals import CLUSTER
+from trex_paxos.client.driver.connection import _Link
 from trex_paxos.core.wire.frames import Channel, Framer
 from trex_paxos.core.wire.messages import Answer
-from trex_paxos.voters.driver.connection import _Link
 
 
 async def test_a_large_reply_just_before_the_end_is_not_lost(monkeypatch):
     monkeypatch.setattr(
-        "trex_paxos.voters.driver.connection.keep_alive", lambda _: None
+        "trex_paxos.client.driver.connection.keep_alive", lambda _: None
     )  # it is for TCP
     answer, link, connected = Answer(1, 1, bytes(250_000)), _Link(CLUSTER), Event()
     here, there = socket.socketpair()

@@ -12,12 +12,12 @@ from tests.credentials import folder
 from tests.voters.fake_gateway import FakeCluster
 from tests.voters.held_clock import HeldClock
 from tests.voters.here import SOON_S, Here, some_cluster
+from trex_paxos.client.driver import connection_state as states_module
+from trex_paxos.client.driver import driver as driver_module
+from trex_paxos.client.driver.connection_state import StateRecord, States, clock_s
+from trex_paxos.client.leases import LeaseKeeper
 from trex_paxos.core.wire.messages import Kind
 from trex_paxos.voters import ConnectionState, Unavailable, connect, connect_blocking
-from trex_paxos.voters.client.leases import LeaseKeeper
-from trex_paxos.voters.driver import connection_state as states_module
-from trex_paxos.voters.driver import driver as driver_module
-from trex_paxos.voters.driver.connection_state import StateRecord, States, clock_s
 
 pytestmark = pytest.mark.anyio
 CONNECTED, SUSPENDED, LOST = ConnectionState
@@ -126,7 +126,7 @@ async def test_a_machine_that_slept_loses_its_lease_without_being_asked(fake, mo
         await reaches(states, CONNECTED)
         await client.put("a", "b")  # meanwhile the keeper begins to wait for the next renewal
         slept_until_s = states_module.clock_s() + 1000
-        monkeypatch.setattr("trex_paxos.voters.client.leases.clock_s", lambda: slept_until_s)
+        monkeypatch.setattr("trex_paxos.client.leases.clock_s", lambda: slept_until_s)
         await reaches(states, LOST, CONNECTED)
 
 
@@ -157,7 +157,7 @@ async def test_a_renewal_counts_from_when_it_was_asked_for(fake, monkeypatch):
         now_s += 5
         return leases
 
-    monkeypatch.setattr("trex_paxos.voters.client.leases.clock_s", lambda: now_s)
+    monkeypatch.setattr("trex_paxos.client.leases.clock_s", lambda: now_s)
     keeper = LeaseKeeper(SimpleNamespace(cluster=fake.config, renew=renew))
     async with keeper.keep(7, 60_000, now_s - 10) as held:
         before_s = held.sure_until_s
@@ -173,7 +173,7 @@ async def test_a_renewal_that_is_answered_too_late_extends_nothing(fake, monkeyp
         now_s = held.sure_until_s
         return leases
 
-    monkeypatch.setattr("trex_paxos.voters.client.leases.clock_s", lambda: now_s)
+    monkeypatch.setattr("trex_paxos.client.leases.clock_s", lambda: now_s)
     keeper = LeaseKeeper(SimpleNamespace(cluster=fake.config, renew=renew, lose=lambda: None))
     async with keeper.keep(7, 60_000, now_s - 10) as held:
         await keeper._renew(now_s)
@@ -186,7 +186,7 @@ async def test_who_waited_long_for_a_grant_has_all_of_its_time(fake, monkeypatch
     async def renew(_leases, _deadline_s):
         return alive
 
-    monkeypatch.setattr("trex_paxos.voters.client.leases.clock_s", lambda: 1000.0)
+    monkeypatch.setattr("trex_paxos.client.leases.clock_s", lambda: 1000.0)
     keeper = LeaseKeeper(SimpleNamespace(cluster=fake.config, renew=renew, lose=lambda: None))
     async with keeper.keep(7, 60_000, 900.0) as late, keeper.keep(7, 60_000, 1000.0) as soon:
         assert late.held and late.sure_until_s == soon.sure_until_s

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from trex_paxos.client.driver.connection_state import StateRecord
+from trex_paxos.client.driver.contact import Contact
 from trex_paxos.core.request_errors import NoQuorum, Unavailable
 from trex_paxos.core.wire.messages import HandOverRequest, Query
-from trex_paxos.voters.driver.connection_state import StateRecord
-from trex_paxos.voters.driver.contact import Contact
 
 pytestmark = pytest.mark.anyio
 

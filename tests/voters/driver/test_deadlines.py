@@ -7,7 +7,7 @@ import asyncio
 import anyio
 import pytest
 
-from trex_paxos.voters.driver.deadlines import Deadlines, OneShot
+from trex_paxos.client.driver.deadlines import Deadlines, OneShot
 
 
 @pytest.fixture

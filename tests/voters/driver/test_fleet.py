@@ -11,15 +11,15 @@ import pytest
 
 from tests.voters.cut_clients import SOON_S, close_client_port, trio  # noqa: F401
 from tests.waiting import until_async
+from trex_paxos.client import leases
+from trex_paxos.client.driver import fleet, spares
+from trex_paxos.client.driver.connection import VoterFull, _LinkLost
+from trex_paxos.client.driver.deadlines import Span
 from trex_paxos.core.access import Grant
 from trex_paxos.core.wire.messages import Query, Refusal, RefusalReason
-from trex_paxos.dashboard.health.gather.replies import evidence_of
-from trex_paxos.dashboard.health.judge.rules import apply_rules
+from trex_paxos.health.gather.replies import evidence_of
+from trex_paxos.health.judge.rules import apply_rules
 from trex_paxos.voters import connect
-from trex_paxos.voters.client import leases
-from trex_paxos.voters.driver import fleet, spares
-from trex_paxos.voters.driver.connection import VoterFull, _LinkLost
-from trex_paxos.voters.driver.deadlines import Span
 from trex_paxos.voters.net.crowds import Crowds
 
 pytestmark = pytest.mark.anyio

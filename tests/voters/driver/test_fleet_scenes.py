@@ -3,7 +3,7 @@
 import pytest
 
 from tests.simulator.fleets import scenes
-from trex_paxos.voters.driver import dispatcher, fleet, leader_connection, spares
+from trex_paxos.client.driver import dispatcher, fleet, leader_connection, spares
 from trex_paxos.voters.net import crowds
 from trex_paxos.voters.server.leadership import Leadership
 

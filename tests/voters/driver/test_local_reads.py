@@ -8,13 +8,13 @@ import anyio
 import pytest
 from msgspec.structs import replace
 
-import trex_paxos.voters.driver.local_reads
+import trex_paxos.client.driver.local_reads
 from tests.credentials import folder
 from tests.voters.fake_gateway import FakeCluster
+from trex_paxos.client import connect, connect_blocking
+from trex_paxos.client.driver import driver
 from trex_paxos.core.request_errors import Unauthorized, Unavailable
 from trex_paxos.core.wire.messages import Answer, Query, RefusalReason
-from trex_paxos.voters.client import connect, connect_blocking
-from trex_paxos.voters.driver import driver
 
 SOON_S = 30
 
@@ -170,7 +170,7 @@ async def test_nobody_answers(fake):
 
 
 async def test_the_connection_ends_when_nothing_is_read(fake, monkeypatch):
-    monkeypatch.setattr(trex_paxos.voters.driver.local_reads, "KEEP_S", 0.01)
+    monkeypatch.setattr(trex_paxos.client.driver.local_reads, "KEEP_S", 0.01)
     async with client(fake) as ours:
         for _ in range(2):
             await ours.members(read="local")

@@ -7,6 +7,7 @@ import random
 
 import pytest
 
+from trex_paxos.client.driver.pipeline import FINAL, SURELY_NOT_PROPOSED, PendingCommand, Pipeline
 from trex_paxos.core.sessions import NO_SESSIONS, deliver
 from trex_paxos.core.wire.messages import (
     Ballot,
@@ -18,7 +19,6 @@ from trex_paxos.core.wire.messages import (
     Submit,
     Value,
 )
-from trex_paxos.voters.driver.pipeline import FINAL, SURELY_NOT_PROPOSED, PendingCommand, Pipeline
 
 MUCH = 1 << 30
 

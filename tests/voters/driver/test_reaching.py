@@ -14,11 +14,11 @@ import pytest
 from tests.credentials import folder
 from tests.stream_server import StreamServer
 from tests.voters.fake_gateway import CLUSTER_ID, Do, FakeCluster
+from trex_paxos.client.driver import admin
+from trex_paxos.client.driver.connection import _Link, _LinkLost
+from trex_paxos.client.driver.dialer import Dialer
 from trex_paxos.core.wire.messages import Era, Eras, Seat, Status, StatusRequest
 from trex_paxos.voters import OutcomeUnknown, Unauthorized, Unavailable, connect
-from trex_paxos.voters.driver import admin
-from trex_paxos.voters.driver.connection import _Link, _LinkLost
-from trex_paxos.voters.driver.dialer import Dialer
 
 pytestmark = pytest.mark.anyio
 NEVER_S = 3600
@@ -80,7 +80,7 @@ async def test_the_wait_grows_for_a_command_that_takes_long_to_arrive():
 
 
 async def test_a_slow_attempt_goes_on_and_at_most_two_run_for_a_voter(monkeypatch):
-    monkeypatch.setattr("trex_paxos.voters.driver.dialer.AGAIN_SILENCES_MAX", 0)
+    monkeypatch.setattr("trex_paxos.client.driver.dialer.AGAIN_SILENCES_MAX", 0)
     running, answer = [], anyio.Event()
 
     async def greet(place):

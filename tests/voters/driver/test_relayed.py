@@ -9,13 +9,13 @@ from tests.outside import authority
 from tests.stream_server import StreamServer
 from tests.voters.cut_clients import SOON_S, close_client_port, trio  # noqa: F401
 from tests.waiting import until_async
+from trex_paxos.client.driver import dispatcher, renewal
 from trex_paxos.core.access.outside import RULE_PREFIX, rule_text
-from trex_paxos.dashboard.health.gather.replies import evidence_of
-from trex_paxos.dashboard.health.judge.rules import apply_rules
-from trex_paxos.dashboard.health.show.status_report import status_words
+from trex_paxos.health.gather.replies import evidence_of
+from trex_paxos.health.judge.rules import apply_rules
+from trex_paxos.health.show.status_report import status_words
 from trex_paxos.listeners.listener import open_listener, replica_of
 from trex_paxos.voters import Unavailable
-from trex_paxos.voters.driver import dispatcher, renewal
 
 pytestmark = pytest.mark.anyio
 

@@ -9,12 +9,12 @@ import pytest
 
 from tests.credentials import folder
 from tests.voters.fake_gateway import Do, FakeCluster
+from trex_paxos.client.driver import dialer
+from trex_paxos.client.driver import driver as driver_module
+from trex_paxos.client.driver.deadlines import OUTAGE_PAUSE_S, Pacing
 from trex_paxos.core.wire.messages import RefusalReason
 from trex_paxos.etcd.store.keyspace import error_of
 from trex_paxos.voters import NoQuorum, connect
-from trex_paxos.voters.driver import dialer
-from trex_paxos.voters.driver import driver as driver_module
-from trex_paxos.voters.driver.deadlines import OUTAGE_PAUSE_S, Pacing
 
 pytestmark = pytest.mark.anyio
 NEVER_S = 3600

@@ -7,18 +7,18 @@ import pytest
 
 from tests.credentials import folder
 from tests.voters.fake_gateway import Do, FakeCluster
-from trex_paxos.core.overload import Overload
-from trex_paxos.core.wire.messages import Answer, Kind, Submit
-from trex_paxos.runtime.net import progress
-from trex_paxos.voters import NoQuorum, connect
-from trex_paxos.voters.driver import leader_connection, send_window
-from trex_paxos.voters.driver.deadlines import loop_time
-from trex_paxos.voters.driver.send_window import (
+from trex_paxos.client.driver import leader_connection, send_window
+from trex_paxos.client.driver.deadlines import loop_time
+from trex_paxos.client.driver.send_window import (
     LATE_S,
     WINDOW_BYTES_MAX,
     WINDOW_BYTES_MIN,
     SendWindow,
 )
+from trex_paxos.core.overload import Overload
+from trex_paxos.core.wire.messages import Answer, Kind, Submit
+from trex_paxos.runtime.net import progress
+from trex_paxos.voters import NoQuorum, connect
 
 pytestmark = pytest.mark.anyio
 NEVER_S = 3600

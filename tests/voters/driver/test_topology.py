@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.voters.fake_gateway import FakeCluster
-from trex_paxos.voters.driver.topology import Topology
+from trex_paxos.client.driver.topology import Topology
 
 pytestmark = pytest.mark.anyio
 

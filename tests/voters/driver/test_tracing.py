@@ -14,10 +14,10 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
+from trex_paxos.client import Rejected
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.voters import connect
-from trex_paxos.voters.client import Rejected
 
 pytestmark = pytest.mark.anyio
 START_S = 60.0
@@ -69,7 +69,7 @@ async def test_a_write_has_one_name_everywhere(tmp_path, monkeypatch, caplog, sp
 @pytest.mark.parametrize("provider", [None, "sdk_tracer_provider"])
 def test_opentelemetry_is_imported_only_if_a_provider_may_be_set(provider):
     program = (
-        "import sys; from trex_paxos.voters.driver.tracing import tracer_in_use; "
+        "import sys; from trex_paxos.client.driver.tracing import tracer_in_use; "
         "print(tracer_in_use() is not None, 'opentelemetry' in sys.modules)"
     )
     env = {**os.environ, **({"OTEL_PYTHON_TRACER_PROVIDER": provider} if provider else {})}

@@ -16,6 +16,7 @@ from tests.credentials import folder, issue, papers
 from tests.voters.client_server import client_server
 from tests.voters.here import SOON_S, some_cluster
 from tests.waiting import until_async
+from trex_paxos.admin import authority
 from trex_paxos.core.access import Grant, holder_of
 from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE
 from trex_paxos.core.machine import METADATA, OWN_MACHINE
@@ -43,7 +44,6 @@ from trex_paxos.core.wire.messages import (
     StatusRequest,
     Submit,
 )
-from trex_paxos.dashboard.admin import authority
 from trex_paxos.runtime.net import acceptor
 from trex_paxos.runtime.net.progress import PROGRESS_BYTES
 from trex_paxos.voters import StartError

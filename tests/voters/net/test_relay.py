@@ -8,9 +8,9 @@ import pytest
 
 from tests.voters.cut_clients import SOON_S, trio  # noqa: F401
 from tests.waiting import until_async
+from trex_paxos.client.driver.connection import _LinkLost
 from trex_paxos.core.metadata.commands import ConfigGet, encode_question
 from trex_paxos.core.wire.messages import Answer, Query, RefusalReason, RelayRequest, StatusRequest
-from trex_paxos.voters.driver.connection import _LinkLost
 from trex_paxos.voters.net import relay
 from trex_paxos.voters.net.clients import SIGN_OF_LIFE
 

@@ -9,6 +9,8 @@ from tests.credentials import folder
 from tests.dashboard.admin.test_restore_machines import diary
 from tests.listeners.nodes import NodeFeed
 from tests.voters.here import Here, some_cluster
+from trex_paxos.admin.backup import take_stored
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.chain import chain_start
 from trex_paxos.core.metadata.calls import split_state
 from trex_paxos.core.metadata.commands import (
@@ -23,9 +25,7 @@ from trex_paxos.core.metadata.kv.commands import KvDelete, KvPut
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.seed import LIFE_SLOTS, decode_seed, split_seed
-from trex_paxos.dashboard.admin.backup import take_stored
 from trex_paxos.listeners import open_listener
-from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.recovery.restore import encode_life, format_files, read_life
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.startup import directories

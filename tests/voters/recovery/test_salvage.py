@@ -7,6 +7,7 @@ import pytest
 
 from tests.command import Ran
 from tests.voters.here import some_cluster
+from trex_paxos.admin.cluster_init import file_of
 from trex_paxos.core.chain import chain_run
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import ConfigPut, LeaseGrant, encode_command
@@ -24,7 +25,6 @@ from trex_paxos.core.wire.messages import (
     Value,
     encode_value,
 )
-from trex_paxos.dashboard.admin.cluster_init import file_of
 from trex_paxos.voters.__main__ import app as voter_app
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.recovery.restore import encode_life, first_life, format_files, read_life

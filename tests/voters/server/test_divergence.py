@@ -14,19 +14,19 @@ import pytest
 from tests.credentials import folder
 from tests.voters.asker import changed
 from tests.voters.here import SOON_S, Here, some_cluster
+from trex_paxos.client import connect
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.monitoring.metrics import VOTER
 from trex_paxos.core.monitoring.vitals import checks
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS, Divergence, ListenerReport
-from trex_paxos.dashboard.health.judge import replicas
+from trex_paxos.health.judge import replicas
 from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.service import command
 from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.machine import ServiceMachine
-from trex_paxos.voters.client import connect
-from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.server.sliced import state_hasher
 from trex_paxos.voters.server.startup import format_voter
 from trex_paxos.voters.storage.snapshots import snapshot_name

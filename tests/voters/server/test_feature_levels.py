@@ -9,13 +9,13 @@ import pytest
 
 from tests.credentials import folder
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
+from trex_paxos.client import Failed, Rejected, connect
+from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata.commands import LEVEL, ConfigCompare, ConfigPut, Txn
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.stream import roster
 from trex_paxos.core.wire.messages import ListenerReport
-from trex_paxos.voters.client import Failed, Rejected, connect
-from trex_paxos.voters.driver.driver import open_driver
 from trex_paxos.voters.server import voter as server
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 

@@ -21,8 +21,8 @@ from tests.voters.server.test_divergence import (
     snapshots_only,  # noqa: F401
 )
 from tests.waiting import until_async
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.request_errors import Failed
-from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.server.startup import format_voter
 from trex_paxos.voters.storage.snapshots import Snapshots
 

@@ -14,6 +14,9 @@ from tests.credentials import folder
 from tests.voters.adder import Adder
 from tests.voters.here import SOON_S, Here, some_cluster
 from trex_paxos import connect, open_driver
+from trex_paxos.client.change_voters import change_voters
+from trex_paxos.client.driver.connection import ask_voter
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine
@@ -22,10 +25,7 @@ from trex_paxos.core.wire.messages import Kind, Query, Submit
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.service import command
 from trex_paxos.voters import NoQuorum, Rejected, Unavailable
-from trex_paxos.voters.client.change_voters import change_voters
 from trex_paxos.voters.config import StartError
-from trex_paxos.voters.driver.connection import ask_voter
-from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.recovery.restore import Life, format_files
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.startup import directories, format_voter, open_voter

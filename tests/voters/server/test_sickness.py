@@ -9,8 +9,8 @@ from tests.voters.here import SOON_S, Here, some_cluster
 from tests.voters.server.test_stalls import Observed, propose
 from trex_paxos.core.wire.frames import decode_peer, encode_body
 from trex_paxos.core.wire.messages import Ballot, HeartbeatAck
-from trex_paxos.dashboard.health.gather.replies import evidence_of
-from trex_paxos.dashboard.health.judge.rules import apply_rules
+from trex_paxos.health.gather.replies import evidence_of
+from trex_paxos.health.judge.rules import apply_rules
 from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.voters.server.loop import sickness
 

@@ -23,8 +23,8 @@ from trex_paxos.core.wire.messages import (
     Waits,
     encode_value,
 )
-from trex_paxos.dashboard.health.gather.replies import evidence_of
-from trex_paxos.dashboard.health.show import status_report
+from trex_paxos.health.gather.replies import evidence_of
+from trex_paxos.health.show import status_report
 from trex_paxos.voters.server.stalls import ANSWERS_MS, StallWatch
 
 TICK_MS = 100

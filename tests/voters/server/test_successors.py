@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from tests.credentials import folder
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.paxos.state import Ack, CatchupState, Config, Follower, Leader, first_state
 from trex_paxos.core.wire.messages import FLEET, Ballot, HandOver, HeartbeatAck, Poll
-from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.server import voter as server
 from trex_paxos.voters.server.admin import successors as module
 from trex_paxos.voters.server.admin.disk_trial import DiskTrial

@@ -26,6 +26,7 @@ from tests.voters.here import (
     some_cluster,
 )
 from tests.waiting import until_async
+from trex_paxos.client import NoQuorum, OutcomeUnknown, connect
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text, voter_name
 from trex_paxos.core.metadata.commands import (
     LEVEL,
@@ -90,7 +91,6 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.voters import JournalError, StartError, VoterFailedError
-from trex_paxos.voters.client import NoQuorum, OutcomeUnknown, connect
 from trex_paxos.voters.net.clients import CONNECTIONS_MAX, ClientConnection
 from trex_paxos.voters.net.frame_server import IDLE_S_MIN
 from trex_paxos.voters.net.multicast import multicast_receiver, multicast_sender

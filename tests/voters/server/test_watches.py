@@ -7,9 +7,9 @@ import pytest
 
 from tests.credentials import folder
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
+from trex_paxos.client.driver import driver as driver_module
 from trex_paxos.core.wire.messages import Await
 from trex_paxos.voters import connect, do
-from trex_paxos.voters.driver import driver as driver_module
 from trex_paxos.voters.server import voter
 from trex_paxos.voters.server import watches as awaits_module
 from trex_paxos.voters.server.watches import Watches

@@ -13,8 +13,8 @@ from tests.core.metadata.partitions.records import (
     state_of,
     working,
 )
+from trex_paxos.cli.keyfiles.group_keys import groups_among
 from trex_paxos.core.metadata.partitions.layout import Mark, Owner, Presence, Troubles
-from trex_paxos.dashboard.keyfiles.group_keys import groups_among
 from trex_paxos.partitions.core.observer import GroupObserver, may_have_groups
 from trex_paxos.partitions.core.view import (
     PartitionInfo,

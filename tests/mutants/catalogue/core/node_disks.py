@@ -2,11 +2,11 @@
 
 from tests.mutants.tree import one
 
-HOLDING = "src/trex_paxos/node/core/holding.py"
-LABELS = "src/trex_paxos/node/core/labels.py"
-PROCESS = "src/trex_paxos/node/core/process.py"
+HOLDING = "add_ons/node/core/holding.py"
+LABELS = "add_ons/node/core/labels.py"
+PROCESS = "add_ons/node/core/process.py"
 STEPS = "trex_core/metadata/nodes/steps.py"
-TRANSFERS = "src/trex_paxos/node/core/transfers.py"
+TRANSFERS = "add_ons/node/core/transfers.py"
 
 STORY = "node/simulation/test_leases_and_plans.py::test_"
 DISKS = "node/simulation/test_disks.py::test_"

@@ -3,12 +3,12 @@
 from tests.mutants.tree import one
 
 FAULTS = "trex_core/metadata/nodes/faults.py"
-FITNESS = "src/trex_paxos/node/core/fitness.py"
-HOLDING = "src/trex_paxos/node/core/holding.py"
-PROCESS = "src/trex_paxos/node/core/process.py"
-REPORTING = "src/trex_paxos/node/core/reporting.py"
+FITNESS = "add_ons/node/core/fitness.py"
+HOLDING = "add_ons/node/core/holding.py"
+PROCESS = "add_ons/node/core/process.py"
+REPORTING = "add_ons/node/core/reporting.py"
 STEPS = "trex_core/metadata/nodes/steps.py"
-WRITING = "src/trex_paxos/node/core/writing.py"
+WRITING = "add_ons/node/core/writing.py"
 
 STAMPED = "node/simulation/test_stamps.py::test_"
 REPORTS = "node/simulation/test_reports.py::test_"

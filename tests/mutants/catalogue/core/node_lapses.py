@@ -2,10 +2,10 @@
 
 from tests.mutants.tree import one
 
-FITNESS = "src/trex_paxos/node/core/fitness.py"
-LAPSING = "src/trex_paxos/node/core/lapsing.py"
-REPORTING = "src/trex_paxos/node/core/reporting.py"
-WRITING = "src/trex_paxos/node/core/writing.py"
+FITNESS = "add_ons/node/core/fitness.py"
+LAPSING = "add_ons/node/core/lapsing.py"
+REPORTING = "add_ons/node/core/reporting.py"
+WRITING = "add_ons/node/core/writing.py"
 
 LAPSES = "node/simulation/test_lapses.py::test_"
 STALLS = LAPSES + "a_source_that_stalls_does_not_go_down_in_turn"
@@ -128,7 +128,7 @@ MUTANTS = (
     one(
         "lapses-clock-set-back",
         "a clock that is set back does not keep a reported node out",
-        "src/trex_paxos/node/core/holding.py",
+        "add_ons/node/core/holding.py",
         "began_ms = self.began_ms = min(",
         "began_ms = min(",
         LAPSES + "a_clock_that_is_set_back_does_not_keep_a_reported_node_out",

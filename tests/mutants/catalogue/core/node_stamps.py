@@ -3,13 +3,13 @@
 from tests.mutants.catalogue.core.nodes import SEEDS
 from tests.mutants.tree import one
 
-PROCESS = "src/trex_paxos/node/core/process.py"
-READING = "src/trex_paxos/node/core/reading.py"
-STAMPS = "src/trex_paxos/node/core/stamps.py"
-TRANSFERS = "src/trex_paxos/node/core/transfers.py"
-VERSIONS = "src/trex_paxos/node/core/versions.py"
+PROCESS = "add_ons/node/core/process.py"
+READING = "add_ons/node/core/reading.py"
+STAMPS = "add_ons/node/core/stamps.py"
+TRANSFERS = "add_ons/node/core/transfers.py"
+VERSIONS = "add_ons/node/core/versions.py"
 VIEW = "trex_core/metadata/nodes/view.py"
-WRITING = "src/trex_paxos/node/core/writing.py"
+WRITING = "add_ons/node/core/writing.py"
 
 STAMPED = "node/simulation/test_stamps.py::test_"
 STORY = "node/simulation/test_leases_and_plans.py::test_"

@@ -5,8 +5,8 @@ Each wrong row is noticed by what the machine then does, not by a second copy of
 
 from tests.mutants.tree import one
 
-HOLDING = "src/trex_paxos/node/core/holding.py"
-STATES = "src/trex_paxos/node/core/holding_states.py"
+HOLDING = "add_ons/node/core/holding.py"
+STATES = "add_ons/node/core/holding_states.py"
 
 OF_THE_PART = "core/node/test_holding.py::test_"
 OF_THE_STATES = "core/node/test_holding_states.py::test_"

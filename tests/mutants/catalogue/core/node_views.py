@@ -2,10 +2,10 @@
 
 from tests.mutants.tree import one
 
-PROCESS, FRESHNESS = "src/trex_paxos/node/core/process.py", "src/trex_paxos/node/core/freshness.py"
-ASKING, HOLDING = "src/trex_paxos/node/core/asking.py", "src/trex_paxos/node/core/holding.py"
-READING, PACE = "src/trex_paxos/node/core/reading.py", "src/trex_paxos/node/core/read_pace.py"
-FITNESS = "src/trex_paxos/node/core/fitness.py"
+PROCESS, FRESHNESS = "add_ons/node/core/process.py", "add_ons/node/core/freshness.py"
+ASKING, HOLDING = "add_ons/node/core/asking.py", "add_ons/node/core/holding.py"
+READING, PACE = "add_ons/node/core/reading.py", "add_ons/node/core/read_pace.py"
+FITNESS = "add_ons/node/core/fitness.py"
 OF_FAULTS = "core/node/test_taking_out.py::test_"
 OF_VIEWS = "core/node/test_freshness.py::test_"
 OF_READS = "core/node/test_read_pace.py::test_"
@@ -64,7 +64,7 @@ MUTANTS = (
     one(
         "views-stale-over-http",
         "a node over HTTP is told that its view is stale",
-        "src/trex_paxos/node/http/without_voters.py",
+        "add_ons/node/http/without_voters.py",
         "view.slot < ticket.peer_stamp",
         "False",
         "node/http/test_stamped_nodes.py::test_a_node_whose_listener_is_cut_off_learns_so_from_a_peer",

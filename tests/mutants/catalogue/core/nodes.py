@@ -9,15 +9,15 @@ from tests.mutants.tree import one
 
 NODES = "trex_core/metadata/nodes/"
 COPYING = NODES + "copying.py"
-PROCESS = "src/trex_paxos/node/core/process.py"
+PROCESS = "add_ons/node/core/process.py"
 RESTORING = NODES + "restoring.py"
 SETTINGS = NODES + "settings.py"
 STATUS = NODES + "status.py"
 STEPS = NODES + "steps.py"
-TRANSFERS = "src/trex_paxos/node/core/transfers.py"
+TRANSFERS = "add_ons/node/core/transfers.py"
 TRANSITIONS = NODES + "transitions.py"
 VIEW = NODES + "view.py"
-WRITING = "src/trex_paxos/node/core/writing.py"
+WRITING = "add_ons/node/core/writing.py"
 
 SEEDS = "node/test_simulation.py::test_no_write_is_lost_and_all_become_current"
 STORY = "node/simulation/test_leases_and_plans.py::test_"

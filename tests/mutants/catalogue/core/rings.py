@@ -5,14 +5,14 @@ from tests.mutants.tree import one
 CORE = "trex_core/metadata/"
 RULES = CORE + "rings/rules.py"
 SPECS = CORE + "rings/specs.py"
-VIEW = "voters/client/plans/view.py"
+VIEW = "src/trex_paxos/client/plans/view.py"
 
 CASE = "core/metadata/test_rings.py::test_"
 WRITES = CASE + "every_write_keeps_the_rules"
 MODEL = CASE + "any_history_is_as_in_the_model[30]"
 ONE_SLOT = CASE + "a_member_leaves_one_ring_and_joins_another_in_one_slot"
 QUOTA = CASE + "the_quota_counts_each_ring_by_its_own_setting"
-CLIENT = "voters/client/test_rings.py::test_"
+CLIENT = "src/trex_paxos/client/test_rings.py::test_"
 
 MUTANTS = (
     one(
@@ -138,7 +138,7 @@ MUTANTS = (
     one(
         "rings-plan-waits-for-all",
         "a plan waits for the members of its own ring",
-        "voters/client/plans/api.py",
+        "src/trex_paxos/client/plans/api.py",
         ", ring=plan.ring",
         "",
         CLIENT + "a_plan_depends_on_its_own_ring_only",

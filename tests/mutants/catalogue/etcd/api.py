@@ -2,8 +2,8 @@
 
 from tests.mutants.tree import one
 
-LEASES = "src/trex_paxos/etcd/api/leases.py"
-LOCKS = "src/trex_paxos/etcd/api/locks.py"
+LEASES = "add_ons/etcd/api/leases.py"
+LOCKS = "add_ons/etcd/api/locks.py"
 LEADERSHIP = "voters/server/leadership.py"
 
 MUTANTS = (

@@ -2,8 +2,8 @@
 
 from tests.mutants.tree import one
 
-BACKUP = "src/trex_paxos/etcd/api/backup.py"
-STREAMS = "src/trex_paxos/etcd/watch/streams.py"
+BACKUP = "add_ons/etcd/api/backup.py"
+STREAMS = "add_ons/etcd/watch/streams.py"
 SEED = "trex_core/seed_format.py"
 ADMINS = "etcd/test_backup.py::test_both_the_caller_and_the_endpoint_must_be_admins"
 WAITS = "etcd/test_refill.py::test_it_serves_the_present_while_old_revisions_wait"
@@ -52,7 +52,7 @@ MUTANTS = (
     one(
         "etcd-refill-claims-dropped-revisions",
         "a refilled history begins after the revisions that had no room",
-        "src/trex_paxos/etcd/store/refill.py",
+        "add_ons/etcd/store/refill.py",
         "            self._after = dropped.revision\n",
         "",
         "etcd/test_refill.py::test_it_has_what_an_endpoint_has_that_never_stopped[20]",

@@ -2,12 +2,12 @@
 
 from tests.mutants.tree import one
 
-MOVE = "src/trex_paxos/etcd/cli/move.py"
-READING = "src/trex_paxos/etcd/importer/reading.py"
-DIFFERENCE = "src/trex_paxos/etcd/importer/difference.py"
-TARGET = "src/trex_paxos/etcd/importer/target.py"
-WRITING = "src/trex_paxos/etcd/importer/writing.py"
-IDENTITY = "src/trex_paxos/etcd/importer/identity.py"
+MOVE = "add_ons/etcd/cli/move.py"
+READING = "add_ons/etcd/importer/reading.py"
+DIFFERENCE = "add_ons/etcd/importer/difference.py"
+TARGET = "add_ons/etcd/importer/target.py"
+WRITING = "add_ons/etcd/importer/writing.py"
+IDENTITY = "add_ons/etcd/importer/identity.py"
 TEST = "etcd/moving/test_moving.py::test_"
 
 MUTANTS = (

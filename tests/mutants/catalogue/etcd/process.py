@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-GUARD = "src/trex_paxos/etcd/guard.py"
+GUARD = "add_ons/etcd/guard.py"
 RULE = "src/trex_paxos/runtime/http/guard.py"
 GOOD = "etcd/test_guard.py::test_a_certificate_counts_only_while_it_is_known_to_be_good"
 PAGES = "etcd/test_guard.py::test_web_pages_are_refused_and_any_authority_of_grpc_is_not"
@@ -19,7 +19,7 @@ MUTANTS = (
     one(
         "etcd-guard-lets-revoked-read-on",
         "a stream has nothing that was written after its certificate was revoked",
-        "src/trex_paxos/etcd/wire/calls.py",
+        "add_ons/etcd/wire/calls.py",
         "if self.method.streaming and (error :=",
         "if False and (error :=",
         "etcd/wire/test_grpc.py::test_a_stream_gets_nothing_that_is_newer_than_its_revocation",
@@ -75,7 +75,7 @@ MUTANTS = (
     one(
         "etcd-renewal-changes-the-key",
         "a certificate for etcd is renewed as one",
-        "dashboard/admin/authority.py",
+        "src/trex_paxos/admin/authority.py",
         "        for_etcd = for_etcd or before is not None\n",
         "",
         "etcd/test_guard.py::test_a_certificate_for_etcd_keeps_its_kind_of_key_and_its_hosts",

@@ -1,10 +1,10 @@
-"""Mutants of the files in ``src/trex_paxos/etcd/wire/``."""
+"""Mutants of the files in ``add_ons/etcd/wire/``."""
 
 from tests.mutants.tree import one
 
-CALLS = "src/trex_paxos/etcd/wire/calls.py"
-GRPC = "src/trex_paxos/etcd/wire/grpc.py"
-MAPPING = "src/trex_paxos/etcd/wire/mapping.py"
+CALLS = "add_ons/etcd/wire/calls.py"
+GRPC = "add_ons/etcd/wire/grpc.py"
+MAPPING = "add_ons/etcd/wire/mapping.py"
 TESTS = "etcd/wire/test_grpc.py::"
 SHORT = "etcd/test_short_cuts.py::test_"
 
@@ -52,7 +52,7 @@ MUTANTS = (
     one(
         "etcd-short-cut-reads-all",
         "a call that is answered at once keeps to the limit on reading",
-        "src/trex_paxos/etcd/api/kv.py",
+        "add_ons/etcd/api/kv.py",
         "        check_key(caller.readable, key)\n",
         "",
         SHORT + "it_keeps_to_the_guard_the_limit_on_reading_and_the_headers",
@@ -60,7 +60,7 @@ MUTANTS = (
     one(
         "etcd-short-cut-of-a-linearizable-get",
         "only a serializable get is answered at once",
-        "src/trex_paxos/etcd/api/kv.py",
+        "add_ons/etcd/api/kv.py",
         "if not (request.serializable and (key",
         "if not (True and (key",
         SHORT + "only_a_plain_serializable_get_of_a_small_value_has_a_short_cut",
@@ -68,7 +68,7 @@ MUTANTS = (
     one(
         "etcd-short-cut-behind-a-write",
         "a get that is answered at once has the endpoint's own writes",
-        "src/trex_paxos/etcd/store/keyspace.py",
+        "add_ons/etcd/store/keyspace.py",
         " and self.listener.applied >= self._written else",
         " else",
         SHORT + "it_waits_for_a_write_that_this_endpoint_has_answered",
@@ -108,7 +108,7 @@ MUTANTS = (
     one(
         "etcd-wire-old-headers-are-used",
         "remembered headers are forgotten when the decoder's table changes",
-        "src/trex_paxos/etcd/wire/http2/headers.py",
+        "add_ons/etcd/wire/http2/headers.py",
         "if not is_indexed or len(self._known)",
         "if len(self._known)",
         TESTS + "test_the_same_bytes_are_other_headers_once_the_table_has_changed",
@@ -116,7 +116,7 @@ MUTANTS = (
     one(
         "etcd-wire-json-in-one-turn",
         "other clients are served while a large response becomes JSON",
-        "src/trex_paxos/etcd/wire/gateway.py",
+        "add_ons/etcd/wire/gateway.py",
         "        if len(response) <= SLICE_BYTES or self.method.path in PAGES:",
         "        if True:",
         "etcd/wire/test_gateway.py::test_a_large_response_becomes_json_in_many_turns",

@@ -3,8 +3,8 @@
 from tests.mutants.tree import one
 
 REPLICA = "listeners/replica.py"
-READ = "src/trex_paxos/service/listener/read_replica.py"
-BLOCKING = "src/trex_paxos/service/listener/blocking_replica.py"
+READ = "add_ons/service/listener/read_replica.py"
+BLOCKING = "add_ons/service/listener/blocking_replica.py"
 MACHINES = "listeners/machines.py"
 IN_A_LOOP = "service/listener/test_read_replica.py::"
 IN_THREADS = "service/listener/test_blocking_replica.py::"
@@ -80,7 +80,7 @@ MUTANTS = (
     one(
         "read-replica-hands-out-its-state",
         "a mutable result is a copy",
-        "src/trex_paxos/service/listener/local_queries.py",
+        "add_ons/service/listener/local_queries.py",
         "            return codec.decode(codec.encode(value))\n",
         "            return value\n",
         IN_A_LOOP + "test_local_offers_only_queries_and_copies_what_is_mutable",
@@ -120,7 +120,7 @@ MUTANTS = (
     one(
         "read-replica-uses-sqlite-in-any-thread",
         "a SQLite connection is used in the thread that made it",
-        "src/trex_paxos/service/definition/service.py",
+        "add_ons/service/definition/service.py",
         " or self.initial.databases)",
         ")",
         IN_THREADS + "test_a_query_of_another_thread_waits_for_the_end_of_a_command",
@@ -145,7 +145,7 @@ MUTANTS = (
     one(
         "wait-sleeps-through-a-snapshot",
         "a snapshot is a change of the service",
-        "src/trex_paxos/service/listener/read_replica.py",
+        "add_ons/service/listener/read_replica.py",
         "max(self._machine.request_slot, self._aimed_slot)",
         "self._machine.request_slot",
         "service/listener/test_wait_changed.py::test_a_snapshot_is_a_change",

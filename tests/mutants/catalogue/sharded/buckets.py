@@ -2,8 +2,8 @@
 
 from tests.mutants.tree import one
 
-RULES = "src/trex_paxos/service/shards/buckets.py"
-GROUP = "src/trex_paxos/service/shards/machine.py"
+RULES = "add_ons/service/shards/buckets.py"
+GROUP = "add_ons/service/shards/machine.py"
 CALLS = "trex_core/metadata/calls.py"
 
 MODEL = "service/test_moves_model.py::test_no_state_has_two_servers_or_loses_a_write"
@@ -68,7 +68,7 @@ MUTANTS = (
           "        held.exports.pop(bucket, None)\n", "",
           "a_bucket_that_is_frozen_again_is_encoded_again"),
     one("bucket-changes-under-a-snapshot", "a snapshot has the state of its slot",
-        "src/trex_paxos/service/shards/machine.py", "        return chunks()",
+        "add_ons/service/shards/machine.py", "        return chunks()",
         "        yield from chunks()",
         "service/test_large_bucket.py::"
         "test_snapshots_hold_the_state_of_their_slot_wherever_a_command_meets_their_readers"),
@@ -97,7 +97,7 @@ MUTANTS = (
         "if hashed.digest() != part.digest:", "if False:",
         PARTS + "a_wrong_digest_installs_nothing_and_the_move_can_begin_again"),
     one("bucket-of-the-callers-choice", "a replica checks the bucket of a key",
-        "src/trex_paxos/service/definition/methods.py", "if call.bucket != bucket:", "if False:",
+        "add_ons/service/definition/methods.py", "if call.bucket != bucket:", "if False:",
         "service/test_keys.py::test_a_call_with_other_keys_is_never_proposed_and_never_applied"),
     one("bucket-right-of-any-role", "only an admin moves or reads a bucket",
         "trex_core/access/roles.py", "if is_for_admins(request) else", "if False else", ADMINS),

@@ -6,7 +6,7 @@ from tests.mutants.tree import one
 RESTORE = "voters/recovery/restore.py"
 SALVAGE = "voters/recovery/salvage.py"
 SEED = "trex_core/seed.py"
-BACKUP = "dashboard/admin/backup.py"
+BACKUP = "src/trex_paxos/admin/backup.py"
 
 MUTANTS = (
     one(
@@ -39,7 +39,7 @@ MUTANTS = (
         SALVAGE,
         "        tuple(fixed),\n",
         "        (),\n",
-        "dashboard/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[machine-True]",
+        "src/trex_paxos/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[machine-True]",
     ),
     one(
         "restore-goes-on-without-the-class",
@@ -47,7 +47,7 @@ MUTANTS = (
         RESTORE,
         "(commands := commands_in(values)) or not snapshot.slot:",
         "(commands := commands_in(())) or not snapshot.slot:",
-        "dashboard/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[service-True]",
+        "src/trex_paxos/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[service-True]",
     ),
     one(
         "salvage-forgets-the-service",
@@ -55,7 +55,7 @@ MUTANTS = (
         SALVAGE,
         "read_machine(paths.directory, survey.identity.incarnation)",
         "read_machine(paths.journal)",
-        "dashboard/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[service-False]",
+        "src/trex_paxos/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[service-False]",
     ),
     one(
         "restore-takes-any-class",
@@ -63,7 +63,7 @@ MUTANTS = (
         RESTORE,
         "    if not is_named(given, name):\n",
         "    if not given:\n",
-        "dashboard/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[machine-False]",
+        "src/trex_paxos/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[machine-False]",
     ),
     one(
         "damaged-metadata-of-a-service-is-restored",
@@ -71,7 +71,7 @@ MUTANTS = (
         RESTORE,
         "        if self.name != OWN_MACHINE:\n",
         "        if not self.name:\n",
-        "dashboard/cli/test_recovery.py::test_the_metadata_of_a_service_is_checked_without_its_class",
+        "src/trex_paxos/cli/test_recovery.py::test_the_metadata_of_a_service_is_checked_without_its_class",
     ),
     one(
         "damaged-state-counts-as-a-users",
@@ -79,7 +79,7 @@ MUTANTS = (
         SEED,
         "    return METADATA if level > 0 and 0 <= slot <= snapshot.slot else OWN_MACHINE\n",
         "    return OWN_MACHINE\n",
-        "dashboard/cli/test_recovery.py::test_seeds_that_cannot_be_used_are_refused_by_name_and_nothing_is_written",
+        "src/trex_paxos/cli/test_recovery.py::test_seeds_that_cannot_be_used_are_refused_by_name_and_nothing_is_written",
     ),
     one(
         "fixed-values-are-not-merged",
@@ -111,7 +111,7 @@ MUTANTS = (
         BACKUP,
         "    if is_more_than_metadata(held.machine):\n",
         "    if is_more_than_metadata(name[:0]):\n",
-        "dashboard/cli/test_recovery.py::test_the_store_of_a_listener_is_a_backup_like_that_of_a_voter",
+        "src/trex_paxos/cli/test_recovery.py::test_the_store_of_a_listener_is_a_backup_like_that_of_a_voter",
     ),
     one(
         "backup-does-not-name-its-machine",
@@ -119,7 +119,7 @@ MUTANTS = (
         BACKUP,
         "driver.cluster.name, machine=name)",
         "driver.cluster.name)",
-        "dashboard/admin/test_restore_machines.py::test_a_backup_of_a_machine_is_restored_without_being_understood[Lookalike]",
+        "src/trex_paxos/admin/test_restore_machines.py::test_a_backup_of_a_machine_is_restored_without_being_understood[Lookalike]",
     ),
     one(
         "new-life-keeps-old-revisions",

@@ -95,7 +95,7 @@ MUTANTS = (
     one(
         "replay-known-loss-is-written",
         "a snapshot that is known to lose a variable does not replace the journal",
-        "src/trex_paxos/service/snapshots/state.py",
+        "add_ons/service/snapshots/state.py",
         "            if is_own:\n",
         "            if False:\n",
         WAYS + "a_class_variable_is_moved_into_the_state_although_the_stop_fails",
@@ -103,7 +103,7 @@ MUTANTS = (
     one(
         "replay-known-divergence-is-served",
         "a read replica that has diverged rejects queries",
-        "src/trex_paxos/service/listener/read_replica.py",
+        "add_ons/service/listener/read_replica.py",
         "if why := self._replica.differences.why:",
         'if why := "":',
         "service/listener/test_differences.py::test_other_results_are_logged_reported_and_end_readiness_until_a_snapshot",
@@ -119,7 +119,7 @@ MUTANTS = (
     one(
         "replay-kept-calls-lose-their-time",
         "the calls in a restored state see the time that they first saw",
-        "src/trex_paxos/service/calls/kept_calls.py",
+        "add_ons/service/calls/kept_calls.py",
         "partial(int, call.time_ms)",
         "int",
         WAYS + "a_state_that_cannot_be_written_is_restored",

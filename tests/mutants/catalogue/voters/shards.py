@@ -2,8 +2,8 @@
 
 from tests.mutants.tree import one
 
-MOVER = "src/trex_paxos/service/shards/mover.py"
-ROUTER = "src/trex_paxos/service/shards/router.py"
+MOVER = "add_ons/service/shards/mover.py"
+ROUTER = "add_ons/service/shards/router.py"
 
 TEST_MOVER = "service/shards/test_mover.py::"
 TEST_ROUTER = "service/shards/test_router.py::"

@@ -1,12 +1,12 @@
-"""Mutants of the files in ``voters/client/watch/``."""
+"""Mutants of the files in ``src/trex_paxos/client/watch/``."""
 
 from tests.mutants.tree import one
 
-ADDRESSES = "voters/client/watch/addresses.py"
-FOLLOWER = "voters/client/watch/follower.py"
-POSITION = "voters/client/watch/position.py"
-FOLLOWING = "voters/client/watch/test_following.py"
-TRUST = "voters/client/watch/test_trust.py"
+ADDRESSES = "src/trex_paxos/client/watch/addresses.py"
+FOLLOWER = "src/trex_paxos/client/watch/follower.py"
+POSITION = "src/trex_paxos/client/watch/position.py"
+FOLLOWING = "src/trex_paxos/client/watch/test_following.py"
+TRUST = "src/trex_paxos/client/watch/test_trust.py"
 
 MUTANTS = (
     one(
@@ -55,7 +55,7 @@ MUTANTS = (
         FOLLOWER,
         "default=own)) > own:",
         "default=own)).slot:",
-        "voters/client/watch/test_cut_off.py::test_it_stays_while_no_address_has_newer_data[http]",
+        "src/trex_paxos/client/watch/test_cut_off.py::test_it_stays_while_no_address_has_newer_data[http]",
     ),
     one(
         "via-repeats-a-slot",

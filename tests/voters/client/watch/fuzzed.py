@@ -1,8 +1,8 @@
 """What ports send to a watch, for the fuzzer."""
 
-from trex_paxos.voters.client.watch.etcd_port import line_in
-from trex_paxos.voters.client.watch.exchange import failure_in
-from trex_paxos.voters.client.watch.http_port import changes_in
+from trex_paxos.client.watch.etcd_port import line_in
+from trex_paxos.client.watch.exchange import failure_in
+from trex_paxos.client.watch.http_port import changes_in
 
 EVENT = (
     '{"slot":8,"changes":[{"kind":"config","key":"a","old":{"value":null,"slot":2,'

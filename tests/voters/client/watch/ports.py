@@ -10,8 +10,8 @@ from contextlib import AsyncExitStack, suppress
 from tests.etcd.here import PATIENT_S, endpoint_of
 from tests.stream_server import StreamServer
 from trex_paxos import read_cluster
+from trex_paxos.admin.authority import read_authority
 from trex_paxos.core.access import Grant
-from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.etcd.guard import admitting
 from trex_paxos.etcd.wire.port import serving
 from trex_paxos.listeners.children.launcher import HttpSetup

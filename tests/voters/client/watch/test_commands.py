@@ -16,8 +16,8 @@ import pytest
 
 from tests.readme import API, blocks
 from trex_paxos import connect_blocking, open_listener
+from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.access import Grant
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters import ConfigError
 

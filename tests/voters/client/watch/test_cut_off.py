@@ -8,11 +8,11 @@ import pytest
 
 from tests.etcd.here import PATIENT_S
 from tests.voters.client.watch.ports import KINDS, following
+from trex_paxos.client.watch import etcd_port, follower
+from trex_paxos.client.watch.follower import PortFollower
 from trex_paxos.etcd.watch import streams
 from trex_paxos.listeners.http import events
 from trex_paxos.listeners.listener import replica_of
-from trex_paxos.voters.client.watch import etcd_port, follower
-from trex_paxos.voters.client.watch.follower import PortFollower
 
 
 @pytest.fixture

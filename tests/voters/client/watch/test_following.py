@@ -12,6 +12,8 @@ import pytest
 from tests.etcd.here import PATIENT_S
 from tests.voters.client.watch.ports import KINDS, following
 from trex_paxos import connect, connect_blocking, listeners, voters
+from trex_paxos.client.watch import etcd_port, follower, http_port, watches
+from trex_paxos.client.watch.position import WatchPosition, WholeState
 from trex_paxos.listeners.http import events
 from trex_paxos.listeners.options import ListenerOptions
 from trex_paxos.voters import (
@@ -26,8 +28,6 @@ from trex_paxos.voters import (
     Unavailable,
     do,
 )
-from trex_paxos.voters.client.watch import etcd_port, follower, http_port, watches
-from trex_paxos.voters.client.watch.position import WatchPosition, WholeState
 
 both = pytest.mark.parametrize("kind", KINDS)
 

@@ -1,0 +1,58 @@
+"""The client through which programs read and write a cluster's keys, members, leases and locks, and
+change its rings.
+
+Start with ``api``, which has :class:`Client`. The basic requests are in ``base``, and the other
+modules build on them. ``blocking`` has the same client for programs that use threads.
+"""
+
+from typing import TYPE_CHECKING
+
+from trex_paxos.client.api import Client, connect
+from trex_paxos.client.base import Rows
+from trex_paxos.client.driver.connection_state import ConnectionState
+from trex_paxos.client.driver.driver import Driver, open_driver
+from trex_paxos.client.driver.pipeline import Ticket
+from trex_paxos.client.leases import HeldLease
+from trex_paxos.core.request_errors import (
+    Compacted,
+    Failed,
+    Fenced,
+    NoQuorum,
+    NotGranted,
+    OutcomeUnknown,
+    Rejected,
+    TooLarge,
+    TrexError,
+    Unauthorized,
+    Unavailable,
+)
+from trex_paxos.lazy import lazily
+
+if TYPE_CHECKING:
+    from trex_paxos.client.blocking import BlockingClient, connect_blocking
+else:  # an asyncio program does not need the blocking client
+    __getattr__ = lazily(__name__, ("BlockingClient", "connect_blocking"), ("client.blocking",))
+
+__all__ = [
+    "BlockingClient",
+    "Client",
+    "Compacted",
+    "ConnectionState",
+    "Driver",
+    "Failed",
+    "Fenced",
+    "HeldLease",
+    "NoQuorum",
+    "NotGranted",
+    "OutcomeUnknown",
+    "Rejected",
+    "Rows",
+    "Ticket",
+    "TooLarge",
+    "TrexError",
+    "Unauthorized",
+    "Unavailable",
+    "connect",
+    "connect_blocking",
+    "open_driver",
+]

@@ -1,1 +1,0 @@
-"""``trex config import --from-etcd``. Its options are in ``dashboard.cli.etcd_options``."""
