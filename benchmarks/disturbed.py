@@ -53,7 +53,7 @@ from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.wire.frames import Channel, Identity, encode_body, frame
 from trex_paxos.core.wire.messages import CatchupRequest, Follow
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.fanout import FollowerFeed, open_feed
 from trex_paxos.voters.net.multicast import multicast_receiver
 

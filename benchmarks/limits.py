@@ -37,7 +37,7 @@ from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.listeners.listener import SOCKET_FILE
 from trex_paxos.listeners.sql.queries import SqlError
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
-from trex_paxos.runtime.process import loop_options
+from trex_paxos.runtime.processes.process import loop_options
 from trex_paxos.voters import Client, Rejected, connect, do, read_cluster, when
 
 DEADLINE_S = 300.0

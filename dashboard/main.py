@@ -24,14 +24,14 @@ import typer
 
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.health.fmt import visible
-from trex_paxos.runtime import files
-from trex_paxos.runtime.cluster_file import (
+from trex_paxos.runtime.identity.cluster_file import (
     ADMIN,
     credentials_folder,
     read_cluster,
     reading_credentials,
 )
-from trex_paxos.runtime.help import PlainCommand
+from trex_paxos.runtime.output.help import PlainCommand
+from trex_paxos.runtime.system import files
 from trex_paxos.version import VERSION
 
 if TYPE_CHECKING:

@@ -57,7 +57,7 @@ from trex_paxos.listeners.source.network import Heard
 from trex_paxos.listeners.source.relay import Revoked
 from trex_paxos.listeners.store.database import Store
 from trex_paxos.runtime.aio.waker import Waker
-from trex_paxos.runtime.paths import exists
+from trex_paxos.runtime.system.paths import exists
 
 GRID_MS: Final = 250
 """A replay groups delivered slots into events at multiples of this recorded time."""

@@ -21,7 +21,7 @@ from typing import Any, Final
 import msgspec
 
 from trex_paxos.health.fmt import delimited, visible
-from trex_paxos.runtime.durable import write_whole
+from trex_paxos.runtime.system.durable import write_whole
 
 HISTORY_MAX: Final = 500
 """Maximum number of queries in the history."""

@@ -24,7 +24,7 @@ from trex_paxos.core.monitoring.fingerprints import StateBasis, StateHash
 from trex_paxos.core.replica import Capture, MachineReplica
 from trex_paxos.core.wire.messages import Fingerprints
 from trex_paxos.runtime.aio.thread_pool import Workers
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 REST_RATIO: Final = 50
 """Pause after hashing the state, as a multiple of the CPU time that hashing took."""

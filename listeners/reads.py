@@ -27,7 +27,7 @@ from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.listeners.view import ListenerView, RingsByName, known_ring
-from trex_paxos.runtime.attributes import replaceable_property
+from trex_paxos.runtime.interpreter.attributes import replaceable_property
 
 if TYPE_CHECKING:
     from trex_paxos.partitions.core import view as groups

@@ -91,11 +91,11 @@ from trex_paxos.listeners.source.open_network import OpenNetwork, has_history
 from trex_paxos.listeners.source.voter_set import Voters, in_files
 from trex_paxos.listeners.view import ListenerView
 from trex_paxos.runtime.aio.thread_pool import Workers
-from trex_paxos.runtime.durable import write_whole
-from trex_paxos.runtime.failures import raised_again
-from trex_paxos.runtime.logs import command_id, log_event
-from trex_paxos.runtime.paths import exists, is_file
-from trex_paxos.runtime.portable import clock_ms
+from trex_paxos.runtime.interpreter.failures import raised_again
+from trex_paxos.runtime.output.logs import command_id, log_event
+from trex_paxos.runtime.system.durable import write_whole
+from trex_paxos.runtime.system.paths import exists, is_file
+from trex_paxos.runtime.system.portable import clock_ms
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.store.database import Store

@@ -9,6 +9,7 @@ import random
 from collections.abc import Callable
 from typing import Final
 
+from trex_paxos.client.kept_leases import is_kept
 from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.monitoring.certificates import Standing
 from trex_paxos.core.monitoring.problems import LOOK_MS
@@ -17,8 +18,7 @@ from trex_paxos.core.stream.roster import Reporter
 from trex_paxos.core.wire.messages import ListenerReport, Problem
 from trex_paxos.listeners.following.logs import log
 from trex_paxos.listeners.replica import ListenerReplica
-from trex_paxos.runtime.kept_leases import is_kept
-from trex_paxos.runtime.process import product_version
+from trex_paxos.runtime.processes.process import product_version
 
 COPIES: Final = 3
 """How often a last report is sent if its loss would raise a false alarm."""

@@ -165,7 +165,7 @@ def signals_stay_unblocked() -> Iterator[None]:
 def logging_stays_in_its_module() -> Iterator[None]:
     """A command that a test runs in this process sets up logging, as for a program of TRex. Later
     tests of the library would then get other records."""
-    from trex_paxos.runtime.logs import _StandardError
+    from trex_paxos.runtime.output.logs import _StandardError
 
     root, ours = logging.getLogger(), logging.getLogger("trex")
     level = ours.level

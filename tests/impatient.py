@@ -8,7 +8,7 @@ from typing import Final
 WAIT_S: Final = 0.5
 IMPATIENT: Final = f"""
 import runpy, sys
-from trex_paxos.runtime import process
+from trex_paxos.runtime.processes import process
 process.START_WAIT_S = {WAIT_S}
 runpy.run_module(sys.argv.pop(1), run_name="__main__")
 """

@@ -13,7 +13,7 @@ import pytest
 
 from tests.command import ROOT, SOON_S, trex
 from trex_paxos import commands
-from trex_paxos.runtime import process
+from trex_paxos.runtime.processes import process
 
 BIN = Path(sys.executable).parent
 RUNS = {

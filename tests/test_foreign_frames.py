@@ -20,7 +20,10 @@ ALLOWED = {
     "dump_traceback": set(),
     r"faulthandler\.register": set(),
     # Only when a signal ends the process anyway.
-    r"faulthandler\.enable": {"src/trex_paxos/runtime/process.py", "src/trex_paxos/agent/life.py"},
+    r"faulthandler\.enable": {
+        "src/trex_paxos/runtime/processes/process.py",
+        "src/trex_paxos/agent/life.py",
+    },
     r"\bget_objects\b|\bget_referrers\b": set(),
     "_all_threads": set(),
     "PyEval_Set|PyThreadState_Set": set(),

@@ -104,7 +104,7 @@ KNOWN = {
     "add_ons/service/snapshots/changes/typed_values.py": "objects.",
     "add_ons/service/snapshots/processes.py": None,  # what its own fork sent
     "add_ons/service/snapshots/verify/record.py": None,  # the same
-    "src/trex_paxos/runtime/code_fingerprint.py": None,  # what its own voter wrote
+    "src/trex_paxos/runtime/interpreter/code_fingerprint.py": None,  # what its own voter wrote
     "add_ons/service/values/constraints.py": "service.",
     "add_ons/service/values/steps.py": "service.",
     "add_ons/service/values/zones.py": "objects.",
@@ -148,8 +148,8 @@ KNOWN = {
     "src/trex_paxos/engine/lock_file.py": None,  # two numbers with a checksum
     "src/trex_paxos/engine/connection.py": None,  # three fields of a fixed size, after TLS
     "trex_core/cluster.py": "cluster.",
-    "src/trex_paxos/runtime/logs.py": None,  # lines that its own child writes
-    "src/trex_paxos/runtime/portable.py": None,  # the user of a socket, from the kernel
+    "src/trex_paxos/runtime/output/logs.py": None,  # lines that its own child writes
+    "src/trex_paxos/runtime/system/portable.py": None,  # the user of a socket, from the kernel
     "src/trex_paxos/runtime/net/sockets.py": None,  # the list of interfaces, from the kernel
     "add_ons/service/snapshots/sqlite_pages.py": None,  # what SQLite has just serialised
     "add_ons/etcd/wire/mapping.py": "etcd.",
@@ -171,7 +171,7 @@ KNOWN = {
     "listeners/http/queries.py": None,  # what its own listener answers
     "listeners/children/callers.py": None,  # a certificate that TLS has verified
     "listeners/children/launcher.py": None,  # what its own listener gives it
-    "src/trex_paxos/runtime/credentials.py": None,  # the operator's own certificate
+    "src/trex_paxos/runtime/identity/credentials.py": None,  # the operator's own certificate
     "trex_core/monitoring/vitals.py": None,  # lines that its own voter or listener writes
     "src/trex_paxos/admin/authority.py": None,  # files of the operator's own, read by access.holder_of
     "src/trex_paxos/cli/keyfiles/formats.py": None,  # the same: what `trex config apply` is given

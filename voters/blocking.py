@@ -35,8 +35,8 @@ from trex_paxos.runtime.aio.loop_thread import (
     Closable,
     LoopThread,
 )
-from trex_paxos.runtime.cluster_file import ClusterSource
 from trex_paxos.runtime.http.binding import HttpOptions
+from trex_paxos.runtime.identity.cluster_file import ClusterSource
 from trex_paxos.voters.config import VoterFailedError
 from trex_paxos.voters.own_clients import ClientOptions, DriverOptions
 from trex_paxos.voters.server.startup import open_voter

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 LOG: Final = logging.getLogger("trex.voter")
 

@@ -15,11 +15,11 @@ from trex_paxos.core.credentials import CERTIFICATE_FILE
 from trex_paxos.core.stream.roster import ETCD_ADDRESS_BYTES_MAX
 from trex_paxos.etcd.api.members import ANY_HOSTS, EndpointPlace
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup
-from trex_paxos.runtime.credentials import etcd_hosts
+from trex_paxos.runtime.identity.credentials import etcd_hosts
 from trex_paxos.runtime.net.own_network import way_to_voters
 from trex_paxos.runtime.net.resolver import addresses_of
 from trex_paxos.runtime.net.sockets import interfaces
-from trex_paxos.runtime.paths import is_dir
+from trex_paxos.runtime.system.paths import is_dir
 
 
 def place_of(setup: EtcdSetup, ip: str, port: int, *, is_tls: bool) -> EndpointPlace:

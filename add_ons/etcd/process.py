@@ -50,8 +50,8 @@ from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.runtime.http.credentials import Tls, port_trouble
 from trex_paxos.runtime.http.logins import Logins
 from trex_paxos.runtime.http.monitor import exposition
-from trex_paxos.runtime.portable import raise_limit
-from trex_paxos.runtime.supervisor import reporter
+from trex_paxos.runtime.processes.supervisor import reporter
+from trex_paxos.runtime.system.portable import raise_limit
 
 PLACE_S: Final = 60.0
 """Seconds between two look-ups of the endpoint's own address."""

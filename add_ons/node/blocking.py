@@ -27,7 +27,7 @@ from trex_paxos.node.requests import CALL_S, Request, read_request, with_threads
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.green_threads import check_threads
 from trex_paxos.runtime.aio.loop_thread import Closable, LoopThread
-from trex_paxos.runtime.cluster_file import ClusterSource
+from trex_paxos.runtime.identity.cluster_file import ClusterSource
 
 T = TypeVar("T")
 

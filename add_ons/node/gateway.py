@@ -13,7 +13,7 @@ from trex_paxos.node.peers import Peer, awaited
 from trex_paxos.node.position import RingPosition
 from trex_paxos.node.requests import CALL_S, read_request, with_tasks, write_request
 from trex_paxos.runtime.aio.own_task import in_own_task
-from trex_paxos.runtime.cluster_file import ClusterSource
+from trex_paxos.runtime.identity.cluster_file import ClusterSource
 
 T = TypeVar("T")
 

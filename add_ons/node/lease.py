@@ -22,7 +22,7 @@ from trex_paxos.listeners.listener import DeadlineError
 from trex_paxos.node.core.actions import Action, LoadLabel, Refuse, SaveLabel, Send
 from trex_paxos.node.core.holding import Holding
 from trex_paxos.node.position import NodePosition
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 LOG: Final = logging.getLogger("trex.node")
 

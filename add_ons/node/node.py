@@ -28,7 +28,7 @@ from trex_paxos.node.peers import Peer, PeerRequest, awaited, finish, text_of
 from trex_paxos.node.position import BARRIER_S, NodePosition, NotCurrent
 from trex_paxos.node.work import NodeWork, StoreCalls
 from trex_paxos.runtime.aio.own_task import in_own_task
-from trex_paxos.runtime.cluster_file import ClusterSource
+from trex_paxos.runtime.identity.cluster_file import ClusterSource
 
 
 class Node(Gateway):

@@ -32,7 +32,7 @@ from trex_paxos.core.request_errors import (
 )
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.runtime.aio.own_task import in_own_task
-from trex_paxos.runtime.cluster_file import ClusterSource
+from trex_paxos.runtime.identity.cluster_file import ClusterSource
 from trex_paxos.service.calls.outcomes import error_of
 from trex_paxos.service.definition.methods import Method
 from trex_paxos.service.definition.service import Service, service_of

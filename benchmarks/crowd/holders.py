@@ -32,7 +32,7 @@ from trex_paxos.core.access.grants import Grant, uri_of
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.metadata import commands
 from trex_paxos.core.wire.messages import Status
-from trex_paxos.runtime.credentials import AUTHORITY_FILE
+from trex_paxos.runtime.identity.credentials import AUTHORITY_FILE
 
 TTL_S = 10
 GRACE_S = 600

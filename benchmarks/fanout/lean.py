@@ -29,7 +29,7 @@ from trex_paxos.core.stream.turns import turns_ms
 from trex_paxos.core.wire import frames, messages
 from trex_paxos.core.wire.crypto import StreamOpener
 from trex_paxos.core.wire.frames import Channel, FrameBuffer, FrameError, Identity
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.fanout import FOLLOW_RENEW_S, SILENCE_S, open_feed
 from trex_paxos.voters.archive.stream_relay import FOLLOWERS_MAX
 

@@ -28,7 +28,7 @@ from tests.releases import ROOT
 
 def offer_a_quick_curve() -> None:
     """Some machines' ``openssl.cnf`` prefers P-384, which triples the cost of a handshake."""
-    from trex_paxos.runtime import credentials
+    from trex_paxos.runtime.identity import credentials
 
     new_context = credentials.new_context
 

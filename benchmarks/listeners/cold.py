@@ -25,8 +25,8 @@ from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.source.receiver import Sockets
 from trex_paxos.runtime.aio.loop_thread import loop_options
-from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.cluster_file import read_cluster
+from trex_paxos.runtime.identity.credentials import Credentials
 
 WRITERS = 256
 DEADLINE_S = 600.0

@@ -37,7 +37,7 @@ from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import ListenerOptions, open_listener
 from trex_paxos.listeners.source.receiver import Sockets
 from trex_paxos.runtime.aio.loop_thread import loop_options
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.voters import Driver, connect, read_cluster
 
 SILENT_GROUP = "239.255.0.255"

@@ -37,7 +37,7 @@ from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.read_barrier import ReadBarrier
 from trex_paxos.listeners.source.catchup import CatchupConnection
 from trex_paxos.runtime.aio.loop_thread import loop_options
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.voters import connect, read_cluster
 
 IDLE_S = 2.0

@@ -60,7 +60,7 @@ from trex_paxos.listeners.source import verifier
 from trex_paxos.listeners.source.catchup import CatchupConnection
 from trex_paxos.listeners.source.receiver import Sockets
 from trex_paxos.runtime.aio.loop_thread import loop_options
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.voters import Client, connect, read_cluster
 
 ORDER = {

@@ -24,9 +24,9 @@ from trex_paxos.listeners.options import ListenerOptions
 from trex_paxos.listeners.replica import NO_HANDOVER, Handover
 from trex_paxos.listeners.source.network import SourceError
 from trex_paxos.runtime.aio.loop_thread import loop_options
-from trex_paxos.runtime.logs import log_event, log_to_stderr
-from trex_paxos.runtime.process import REFUSED, collect_rarely
-from trex_paxos.runtime.supervisor import say_ready, watch_owner
+from trex_paxos.runtime.output.logs import log_event, log_to_stderr
+from trex_paxos.runtime.processes.process import REFUSED, collect_rarely
+from trex_paxos.runtime.processes.supervisor import say_ready, watch_owner
 
 NICE: Final = 3
 """The nice value of a child. When processors are scarce, the listener gets twice as much time. With

@@ -23,11 +23,11 @@ from trex_paxos.core.credentials import CERTIFICATE_FILE, ExpiredError, NotYetVa
 from trex_paxos.core.monitoring.vitals import EtcdState, EtcdVitals, decode_etcd_vitals
 from trex_paxos.listeners.children.launcher import LOG, encode_setup
 from trex_paxos.listeners.listener import Listener
-from trex_paxos.runtime.credentials import Credentials, etcd_hosts
 from trex_paxos.runtime.http.binding import Callers, allowed_host, is_local, listening
 from trex_paxos.runtime.http.credentials import Tls
-from trex_paxos.runtime.paths import exists, is_dir
-from trex_paxos.runtime.supervisor import Supervisor
+from trex_paxos.runtime.identity.credentials import Credentials, etcd_hosts
+from trex_paxos.runtime.processes.supervisor import Supervisor
+from trex_paxos.runtime.system.paths import exists, is_dir
 
 MODULE: Final = "trex_paxos.listeners.etcd"
 CREDENTIALS: Final = "etcd"

@@ -11,7 +11,7 @@ from base64 import b64decode, b64encode
 from typing import Final
 
 from trex_paxos.listeners.replica import ListenerReplica
-from trex_paxos.runtime.supervisor import Supervisor
+from trex_paxos.runtime.processes.supervisor import Supervisor
 
 STATE_MARK: Final = b"#"
 LINE_BYTES: Final = 32 << 10

@@ -18,7 +18,7 @@ from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.listeners.replica import Handover
 from trex_paxos.runtime.http.binding import HttpOptions, Site, bound
-from trex_paxos.runtime.supervisor import Supervisor
+from trex_paxos.runtime.processes.supervisor import Supervisor
 
 MODULE: Final = "trex_paxos.listeners.http.service"
 WRITING_MODULE: Final = "trex_paxos.listeners.writes"

@@ -48,9 +48,9 @@ from trex_paxos.listeners.listener import (
 from trex_paxos.runtime.aio.lazy_timers import sleep_at_least
 from trex_paxos.runtime.http.binding import UNIX, Callers, HttpOptions, is_exposed
 from trex_paxos.runtime.http.users import read_users
-from trex_paxos.runtime.logs import log_event
-from trex_paxos.runtime.optional import OptionalPart
-from trex_paxos.runtime.supervisor import END_S_MAX, Supervisor
+from trex_paxos.runtime.output.logs import log_event
+from trex_paxos.runtime.processes.optional import OptionalPart
+from trex_paxos.runtime.processes.supervisor import END_S_MAX, Supervisor
 
 if TYPE_CHECKING:
     from trex_paxos.node.listener import ring_vitals

@@ -19,7 +19,7 @@ from trex_paxos.core.quorum import Majority, Tally
 from trex_paxos.core.wire.messages import CatchupEntries, CatchupRequest
 from trex_paxos.listeners.source.catchup import CatchupError
 from trex_paxos.listeners.source.open_network import OpenNetwork
-from trex_paxos.runtime.portable import clock_ms
+from trex_paxos.runtime.system.portable import clock_ms
 
 SETTLE_S: Final = 2.0
 """The voters are asked only if the listener has not advanced for this many seconds. That spares

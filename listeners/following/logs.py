@@ -6,7 +6,7 @@ import logging
 from typing import Final
 
 from trex_paxos.core.stream.proof import ContradictionError
-from trex_paxos.runtime.logs import log_event, logs_to_stderr
+from trex_paxos.runtime.output.logs import log_event, logs_to_stderr
 
 LOG: Final = logging.getLogger("trex.listener")
 FAILURE_LOG: Final = LOG.getChild("failure")

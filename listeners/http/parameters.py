@@ -16,8 +16,8 @@ from msgspec import Meta
 from starlette.datastructures import Headers
 from starlette.requests import Request
 
-from trex_paxos.runtime.files import check_depth, text_of
 from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.runtime.system.files import check_depth, text_of
 
 SLOT_MAX: Final = (1 << 63) - 1
 SLOT_IN_TAG: Final = "([0-9]{1,19})(?:-(?:gzip|deflate|br|zstd))?"

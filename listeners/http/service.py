@@ -41,7 +41,7 @@ from trex_paxos.runtime.http.credentials import Tls, Tokens, port_trouble
 from trex_paxos.runtime.http.logins import Logins
 from trex_paxos.runtime.http.monitor import STATUS, Monitor, open_to_all
 from trex_paxos.runtime.http.server import serving
-from trex_paxos.runtime.supervisor import reporter
+from trex_paxos.runtime.processes.supervisor import reporter
 
 RULES_S: Final = 2.0
 """How long a starting port leaves callers in the socket's queue, until it knows the rules. Without

@@ -5,7 +5,7 @@ from __future__ import annotations
 from starlette.responses import StreamingResponse
 from starlette.types import Send
 
-from trex_paxos.runtime.failures import freed_if_cancelled
+from trex_paxos.runtime.interpreter.failures import freed_if_cancelled
 
 
 class StreamedResponse(StreamingResponse):

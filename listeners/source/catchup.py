@@ -44,7 +44,7 @@ from trex_paxos.listeners.source.relay import Revoked
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.aio.thread_pool import Workers
-from trex_paxos.runtime.credentials import Credentials, tls_trouble
+from trex_paxos.runtime.identity.credentials import Credentials, tls_trouble
 from trex_paxos.runtime.net.catchup_client import CatchupLink
 from trex_paxos.runtime.net.gate import Gate
 

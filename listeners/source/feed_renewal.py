@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 
 from trex_paxos.core.access import Holder
 from trex_paxos.core.pacing import Doubling
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.fanout import FollowerFeed
 from trex_paxos.runtime.net.gate import Gate
 

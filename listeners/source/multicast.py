@@ -26,7 +26,6 @@ from trex_paxos.core.stream.read_batching import ReadBatching
 from trex_paxos.core.wire.messages import RECEIVED_BYTES_MAX
 from trex_paxos.listeners.source.network import NotYetSourceError, SourceError
 from trex_paxos.runtime.aio.lazy_timers import LazyTimer, call_about
-from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.own_network import (
     JOIN_AGAIN_S,
     START_WAIT_S,
@@ -40,7 +39,8 @@ from trex_paxos.runtime.net.sockets import (
     send_on,
     socket_for,
 )
-from trex_paxos.runtime.portable import IS_LINUX, ask_buffer
+from trex_paxos.runtime.output.logs import log_event
+from trex_paxos.runtime.system.portable import IS_LINUX, ask_buffer
 
 RECEIVE_BUFFER_BYTES: Final = 8 << 20
 """The requested socket receive buffer; the kernel may grant less (``net.core.rmem_max``)."""

@@ -6,7 +6,7 @@ The message says whose credentials they are, and suggests two remedies.
 from __future__ import annotations
 
 from trex_paxos.core.access import why_no_stream
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 
 
 def why_no_listener(credentials: Credentials) -> str:

@@ -24,8 +24,8 @@ from trex_paxos.listeners.source.quiet import Quiet
 from trex_paxos.listeners.source.receiver import Sockets, Source
 from trex_paxos.listeners.source.relay import Revoked
 from trex_paxos.listeners.source.voter_set import Voters
-from trex_paxos.runtime.certificate_expiry import own_standing
-from trex_paxos.runtime.portable import clock_ms
+from trex_paxos.runtime.identity.certificate_expiry import own_standing
+from trex_paxos.runtime.system.portable import clock_ms
 
 Ask: TypeAlias = Callable[[int, int], Awaitable[CatchupAnswer]]
 

@@ -53,7 +53,6 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.runtime.aio.lazy_timers import sleep_about
-from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.acceptor import HandshakeLimits, TlsAcceptor
 from trex_paxos.runtime.net.catchup_requests import request_reader
 from trex_paxos.runtime.net.catchup_server import CatchupPeer, serve_connection
@@ -61,6 +60,7 @@ from trex_paxos.runtime.net.fanout import Fanout
 from trex_paxos.runtime.net.own_network import JOIN_AGAIN_S, START_WAIT_S, own_address
 from trex_paxos.runtime.net.progress import timeout_unless_sending
 from trex_paxos.runtime.net.sockets import server_socket
+from trex_paxos.runtime.output.logs import log_event
 
 CONNECTIONS_MAX: Final = 8
 """Maximum number of clients served at a time; further ones are referred elsewhere. Connections

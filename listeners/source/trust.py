@@ -42,7 +42,7 @@ from trex_paxos.core.wire.messages import (
     SnapshotOffer,
 )
 from trex_paxos.listeners.source.voter_set import Voters
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.gate import Gate
 
 FAILURES_PER_S: Final = 200

@@ -12,7 +12,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from trex_paxos.runtime.portable import IS_LINUX
+from trex_paxos.runtime.system.portable import IS_LINUX
 
 ADDRESS_SPACE_MARGIN_BYTES: Final = 1 << 30
 """The default margin of :func:`contain_memory`, in bytes."""

@@ -55,9 +55,9 @@ import msgspec
 
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.runtime.aio.thread_pool import Workers, tell
-from trex_paxos.runtime.failures import drop_frames
-from trex_paxos.runtime.logs import flush_log, log_event
-from trex_paxos.runtime.portable import IS_LINUX
+from trex_paxos.runtime.interpreter.failures import drop_frames
+from trex_paxos.runtime.output.logs import flush_log, log_event
+from trex_paxos.runtime.system.portable import IS_LINUX
 
 if TYPE_CHECKING:
     import duckdb
@@ -582,7 +582,7 @@ class Queries:
             try:
                 raise running.error
             finally:
-                running.error = None  # see runtime/failures.py
+                running.error = None  # see runtime/interpreter/failures.py
         result = running.result
         if result is None:  # there was not even memory for the error
             raise SqlMemoryError(_TAKEN)

@@ -50,8 +50,8 @@ from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.schema import AppliedSlot
 from trex_paxos.listeners.store.writer import StoreWriter
 from trex_paxos.runtime.aio.thread_pool import Workers
-from trex_paxos.runtime.durable import write_whole
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
+from trex_paxos.runtime.system.durable import write_whole
 
 HISTORY_FILE: Final = "history.state"
 """The snapshot of the backfill's state. The file lies beside the store while history is being

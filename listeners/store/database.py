@@ -125,7 +125,7 @@ from trex_paxos.listeners.store.shrinking import moves
 from trex_paxos.listeners.store.space import Disk, Space
 from trex_paxos.listeners.store.stalls import StallWatch
 from trex_paxos.runtime.aio.disk_calls import DiskPoll
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 MEMORY_ATTEMPTS: Final = 4
 """Number of attempts at a transaction that runs out of memory. User queries are interrupted between

@@ -43,10 +43,10 @@ from trex_paxos.listeners.store.schema import (
     ring_json,
 )
 from trex_paxos.runtime.aio.forks import keep_from_children
-from trex_paxos.runtime.durable import DRAFT_SUFFIX, move_whole
-from trex_paxos.runtime.files import how_to_own
-from trex_paxos.runtime.logs import log_event
-from trex_paxos.runtime.paths import exists
+from trex_paxos.runtime.output.logs import log_event
+from trex_paxos.runtime.system.durable import DRAFT_SUFFIX, move_whole
+from trex_paxos.runtime.system.files import how_to_own
+from trex_paxos.runtime.system.paths import exists
 
 FIRST_FORMAT: Final = 1
 """The format number of a file that the first release can still use: at feature level 1, until the

@@ -21,9 +21,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from trex_paxos.runtime.durable import move_whole
-from trex_paxos.runtime.logs import log_event
-from trex_paxos.runtime.paths import exists, matching
+from trex_paxos.runtime.output.logs import log_event
+from trex_paxos.runtime.system.durable import move_whole
+from trex_paxos.runtime.system.paths import exists, matching
 
 OLD_SUFFIX: Final = ".old"
 """Added to the name of another cluster's store. From the second such store on, a number follows."""

@@ -23,8 +23,8 @@ from trex_paxos.core.cluster import JournalConfig
 from trex_paxos.listeners.sql.unix_socket import NotListeningError, PauseRequest, paused_store
 from trex_paxos.listeners.store.file import StoreError, finish_copy, lock_of
 from trex_paxos.listeners.store.space import reserve_beside
-from trex_paxos.runtime.durable import DRAFT_SUFFIX, move_whole, sync_path, write_whole
-from trex_paxos.runtime.paths import exists, is_dir
+from trex_paxos.runtime.system.durable import DRAFT_SUFFIX, move_whole, sync_path, write_whole
+from trex_paxos.runtime.system.paths import exists, is_dir
 
 LOGS: Final = (".wal", ".wal.checkpoint", ".wal.recovery")
 """The suffixes of DuckDB's logs. A crash within a checkpoint leaves the last two."""

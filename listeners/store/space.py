@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from trex_paxos.core.cluster import JournalConfig
 from trex_paxos.listeners.store.blocks import history_by_block, state_on_disk_bytes, usage_of
 from trex_paxos.listeners.store.file import StoreDiskError, StoreFile
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 MEASURE_BYTES_MIN: Final = 1 << 20
 """If history is limited to a size, history is measured whenever a thirty-second of that size has

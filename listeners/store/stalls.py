@@ -19,7 +19,7 @@ import anyio
 
 from trex_paxos.runtime.aio.disk_calls import STALL_S, DiskCall
 from trex_paxos.runtime.aio.thread_pool import Workers
-from trex_paxos.runtime.portable import sync_file
+from trex_paxos.runtime.system.portable import sync_file
 
 LOOK_S: Final = 1.0
 """Seconds of work before the first probe, and between two looks at a probe."""

@@ -24,7 +24,7 @@ from trex_paxos.listeners.store.stalls import StallWatch
 from trex_paxos.runtime.aio.disk_calls import why_stalled
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.aio.waker import Waker
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 BATCH_SLOTS_MAX: Final = 2048
 """Maximum number of slots in one transaction."""

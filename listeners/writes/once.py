@@ -26,7 +26,7 @@ from trex_paxos.listeners.writes.orders import Receipt
 from trex_paxos.listeners.writes.receipts import KEPT_S_MIN, KeyedRequest, Receipts
 from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.errors import RefusedError
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 LOG: Final = logging.getLogger("trex.http")
 

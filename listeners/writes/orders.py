@@ -53,8 +53,8 @@ from trex_paxos.listeners.writes.parameters import (
     ValueWrite,
     WriteAnswer,
 )
-from trex_paxos.runtime.files import text_of
 from trex_paxos.runtime.http.errors import Failure, RefusedError
+from trex_paxos.runtime.system.files import text_of
 
 _STATUS: Final = {
     Reason.INVALID: 400,

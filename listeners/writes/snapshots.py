@@ -13,7 +13,7 @@ from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.wire.messages import AskOther, SnapshotChunk, SnapshotRequest, Status
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.voter_set import Voters
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 
 LOOK_AGAIN_S: Final = 0.05
 """Seconds between two checks of whether a voter has caught up."""

@@ -21,7 +21,7 @@ from typing import Final, NoReturn
 
 INTERRUPTED: Final = 130
 CRASHED: Final = 70
-"""As ``runtime.process.CRASHED``, which cannot be imported without libraries."""
+"""As ``runtime.processes.process.CRASHED``, which cannot be imported without libraries."""
 
 
 def _run(program: str) -> None:
@@ -50,7 +50,7 @@ def _end_after_failed_import(error: BaseException) -> NoReturn:
 
     as_error: AbstractContextManager[None]
     try:
-        as_error = import_module("trex_paxos.runtime.log_priority").printed_as_error()
+        as_error = import_module("trex_paxos.runtime.output.log_priority").printed_as_error()
     except Exception:  # noqa: BLE001 - that file may be broken too
         as_error = nullcontext()
     with as_error:

@@ -44,10 +44,10 @@ from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http.service import guarded
 from trex_paxos.listeners.listener import Listener, open_listener, replica_of
 from trex_paxos.listeners.writes.routes import open_writes
-from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.runtime.credentials import Credentials, own_files
 from trex_paxos.runtime.http import binding
 from trex_paxos.runtime.http.credentials import Tls
+from trex_paxos.runtime.identity.cluster_file import read_cluster
+from trex_paxos.runtime.identity.credentials import Credentials, own_files
 from trex_paxos.runtime.net.catchup_client import CatchupLink
 from trex_paxos.testing.cluster import InProcessCluster, open_cluster
 

@@ -14,9 +14,9 @@ from tests.waiting import until_async
 from trex_paxos import connect
 from trex_paxos.client.driver import driver, renewal
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.runtime import credentials
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http import credentials as port_credentials
+from trex_paxos.runtime.identity import credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net import gate
 
 HOUR_S = 3600

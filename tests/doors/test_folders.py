@@ -12,11 +12,11 @@ from trex_paxos.admin.cluster_init import init_cluster
 from trex_paxos.core.access.outside import SHUT_OUT_PREFIX, OutsideRules, RuleKeys, rule_text
 from trex_paxos.core.access.outside_certificates import certificates_of
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.runtime import credentials
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.runtime.http.errors import RefusedError
-from trex_paxos.runtime.process import missing
+from trex_paxos.runtime.identity import credentials
+from trex_paxos.runtime.identity.credentials import Credentials
+from trex_paxos.runtime.processes.process import missing
 
 COMPANY = authority("company")
 

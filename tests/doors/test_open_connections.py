@@ -23,7 +23,7 @@ from trex_paxos.listeners.listener import replica_of
 from trex_paxos.listeners.source import relay
 from trex_paxos.listeners.source.feed_renewal import FeedRenewal
 from trex_paxos.listeners.source.upstream import Upstream
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net import fanout
 
 ENDS_S = 10.0

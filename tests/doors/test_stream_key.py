@@ -15,7 +15,7 @@ from trex_paxos.core.access.vouching import vouched
 from trex_paxos.core.wire.keys import KEY_BYTES, Key, KeyRing
 from trex_paxos.core.wire.messages import KeysRequest, Kind, Refusal, RepairRequest, Submit
 from trex_paxos.listeners.listener import replica_of
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters.server import admission
 

@@ -16,9 +16,9 @@ from trex_paxos.client.driver.connection import _link_at, _LinkLost
 from trex_paxos.client.watch.addresses import PortDialer, addresses_of
 from trex_paxos.core.access import Grant, uri_of
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.runtime.http.binding import Site
 from trex_paxos.runtime.http.monitor import STATUS
+from trex_paxos.runtime.identity.credentials import Credentials, other_end
 from trex_paxos.runtime.net.catchup_client import connect_checked
 from trex_paxos.voters.archive.monitoring import Monitoring
 from trex_paxos.voters.config import VoterPaths

@@ -32,8 +32,8 @@ from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.key_fetcher import KeyFetcher
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.upstream import Upstream
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.certificates import Ceiling
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.testing.cluster import open_cluster
 
 WEB, WEB_1 = "*.web.example.com", "web-1.web.example.com"

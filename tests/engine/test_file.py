@@ -172,7 +172,7 @@ def test_a_write_that_hangs_keeps_its_files_after_a_close(path, monkeypatch, met
     with FileStorage(path) as storage, ThreadPoolExecutor(1) as thread:
         storage.replace([])
         monkeypatch.setattr("trex_paxos.engine.file.sync_data", hang)
-        monkeypatch.setattr("trex_paxos.runtime.durable.sync_file", hang)
+        monkeypatch.setattr("trex_paxos.runtime.system.durable.sync_file", hang)
         write = thread.submit(getattr(storage, method), [b"a"])
         try:
             assert hangs.wait(SOON_S)
@@ -192,7 +192,7 @@ def test_storages_with_long_names_share_no_draft(tmp_path, monkeypatch):
         monkeypatch.undo()
         filled(second)
 
-    monkeypatch.setattr("trex_paxos.runtime.durable.sync_file", write_the_other)
+    monkeypatch.setattr("trex_paxos.runtime.system.durable.sync_file", write_the_other)
     filled(first, [])
     assert (loaded(first), loaded(second)) == (REPLACED, RECORDS)
 
@@ -342,7 +342,7 @@ def test_no_write_succeeds_after_a_failed_sync(path, monkeypatch, method):
     with FileStorage(path) as storage:
         storage.append([b"a"])
         monkeypatch.setattr("trex_paxos.engine.file.sync_data", fail)
-        monkeypatch.setattr("trex_paxos.runtime.durable.sync_file", fail)
+        monkeypatch.setattr("trex_paxos.runtime.system.durable.sync_file", fail)
         with pytest.raises(EngineStorageError, match="The disk has failed"):
             getattr(storage, method)([b"b"])
         for write in (storage.append, storage.replace):

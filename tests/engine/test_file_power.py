@@ -13,7 +13,7 @@ from random import Random
 import pytest
 
 from trex_paxos.engine import EngineStorageError, FileStorage
-from trex_paxos.runtime.durable import SECTOR_BYTES
+from trex_paxos.runtime.system.durable import SECTOR_BYTES
 
 NAME = "voter"
 SECTORS_MAX = 5
@@ -156,7 +156,7 @@ def tried(folder, starts, kill_at=0):
         sync = trial.watched(disk.sync, lambda _descriptor: None)
         patch.setattr("trex_paxos.engine.file.GROWTH_BYTES", 4096)
         patch.setattr("trex_paxos.engine.file.sync_data", sync)
-        patch.setattr("trex_paxos.runtime.durable.sync_file", sync)
+        patch.setattr("trex_paxos.runtime.system.durable.sync_file", sync)
         for name in ("pwrite", "replace"):
             patch.setattr(os, name, trial.watched(getattr(os, name), getattr(os, name)))
         trial.run(starts)

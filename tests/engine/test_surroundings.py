@@ -20,7 +20,7 @@ from trex_paxos.engine import (
     shared_key,
 )
 from trex_paxos.runtime.net import resolver
-from trex_paxos.runtime.portable import IS_LINUX
+from trex_paxos.runtime.system.portable import IS_LINUX
 
 MARKED = BOM_UTF8 + KEY.encode() + b"\r\n"
 USER = 4321

@@ -22,7 +22,7 @@ from trex_paxos.etcd.rpc import Code
 from trex_paxos.etcd.store import keyspace
 from trex_paxos.etcd.wire.messages import METHODS, Unserved
 from trex_paxos.listeners.writes.writer import FolderWriter
-from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.runtime.identity.cluster_file import read_cluster
 from trex_paxos.voters.server.stalls import StallWatch
 
 

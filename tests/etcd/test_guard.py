@@ -28,9 +28,9 @@ from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.etcd.guard import admitting
 from trex_paxos.etcd.rpc import Code, RpcError
 from trex_paxos.etcd.wire.calls import CallerInfo
-from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.runtime.credentials import etcd_hosts
 from trex_paxos.runtime.http import guard
+from trex_paxos.runtime.identity.cluster_file import read_cluster
+from trex_paxos.runtime.identity.credentials import etcd_hosts
 
 needs_etcdctl = pytest.mark.skipif(not shutil.which("etcdctl"), reason="etcdctl is not installed")
 DENIED = "etcdserver: permission denied"

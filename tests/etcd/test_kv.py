@@ -21,7 +21,7 @@ from trex_paxos.core.metadata.kv.commands import KvGrant, KvRevoke
 from trex_paxos.etcd.rpc import RpcCaller
 from trex_paxos.etcd.store import history, ranges, slices
 from trex_paxos.etcd.store.keyspace import error_of
-from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.runtime.identity.cluster_file import read_cluster
 from trex_paxos.testing.cluster import open_cluster
 
 ALL = {"key": b"\0", "range_end": b"\0"}

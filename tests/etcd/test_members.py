@@ -19,7 +19,7 @@ from trex_paxos.etcd import place
 from trex_paxos.etcd.api import members
 from trex_paxos.etcd.rpc import RpcCaller, RpcError
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup
-from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.runtime.identity.cluster_file import read_cluster
 
 THREE = ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]
 

@@ -19,7 +19,7 @@ from trex_paxos.etcd.store.history import KeyHistory
 from trex_paxos.listeners import ListenerOptions, SqlUnavailableError, StoreError, open_listener
 from trex_paxos.listeners.__main__ import app
 from trex_paxos.listeners.sql.unix_socket import query_socket
-from trex_paxos.runtime.process import missing
+from trex_paxos.runtime.processes.process import missing
 
 __all__ = ["cluster", "ports"]
 pytestmark = pytest.mark.e2e

@@ -18,7 +18,7 @@ from trex_paxos.etcd.rpc import Code, RpcCaller, RpcError
 from trex_paxos.etcd.store.readable import is_hidden, readable_by
 from trex_paxos.etcd.watch import batches, streams
 from trex_paxos.etcd.wire.messages import METHODS, PROBES, Unserved
-from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.runtime.identity.cluster_file import read_cluster
 
 APP = Grant("app", "writer", ("app/",), ("pub/", "ä"))
 LOOK = Grant("look", "reader", (), ("app/", "pub/", "ä"))

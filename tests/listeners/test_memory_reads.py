@@ -26,7 +26,7 @@ from trex_paxos.core.metadata.rings import ring_of
 from trex_paxos.core.wire.messages import Kind, Value
 from trex_paxos.listeners import ListenerStoppedError, NotReadyError, TooOld
 from trex_paxos.listeners.http import application
-from trex_paxos.runtime.process import BROKEN
+from trex_paxos.runtime.processes.process import BROKEN
 
 __all__ = ["backbone"]
 TOO_NEW = Value(Kind.ENGINE, BALLOT, command=bytes((0xC1, LEVEL + 1, 0x90)))

@@ -8,9 +8,9 @@ from unittest.mock import MagicMock
 import pytest
 
 from tests.core.stream.test_applied import member
+from trex_paxos.client.kept_leases import keeping
 from trex_paxos.core.metadata.commands import NodeState
 from trex_paxos.listeners.reports import Reports
-from trex_paxos.runtime.kept_leases import keeping
 
 pytestmark = pytest.mark.anyio
 CLUSTER = b"cluster"

@@ -18,7 +18,7 @@ from trex_paxos.agent.render.template import FileTemplate
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.members.marks import Cause, Marks, with_marks
 from trex_paxos.core.stream.listener_faults import Fault
-from trex_paxos.runtime import durable
+from trex_paxos.runtime.system import durable
 
 WEB = "[{% for m in serving('web') if m.zone == 'a' %}{{ m.id }}{{ m.address[:0] }}{% endfor %}]"
 REST = "{{ serving() | join(' ', 'id') }}"

@@ -5,8 +5,8 @@ from msgspec.structs import replace
 
 from tests.render.test_template import facts, member
 from trex_paxos.agent.render.expired import ExpiredMembers, with_expired
+from trex_paxos.client.deliveries import Reset, SlotChanges
 from trex_paxos.core.metadata.commands import Change, Lease
-from trex_paxos.runtime.deliveries import Reset, SlotChanges
 
 
 @pytest.fixture

@@ -23,7 +23,7 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import Change, LeaseExpire, encode_command
 from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.listeners.listener import replica_of
-from trex_paxos.runtime.logs import event_of
+from trex_paxos.runtime.output.logs import event_of
 from trex_paxos.testing import open_cluster
 
 SERVERS = "{{ serving('web') | join(' ', 'address') }}"

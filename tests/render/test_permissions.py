@@ -7,8 +7,8 @@ import pytest
 
 from tests.render.test_renderer import holds, rendering
 from tests.render.test_target import opened, switch
-from trex_paxos.runtime.durable import write_whole
-from trex_paxos.runtime.portable import IS_LINUX, acl_of
+from trex_paxos.runtime.system.durable import write_whole
+from trex_paxos.runtime.system.portable import IS_LINUX, acl_of
 
 NO_ID = 0xFFFFFFFF
 ENTRIES = (0x01, 6, NO_ID), (0x02, 4, 1234), (0x04, 0, NO_ID), (0x10, 4, NO_ID), (0x20, 0, NO_ID)

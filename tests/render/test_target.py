@@ -17,7 +17,7 @@ from trex_paxos.agent.render import target as target_module
 from trex_paxos.agent.render.options import FileOptions, RenderError
 from trex_paxos.agent.render.renderer import why_unwritten
 from trex_paxos.agent.render.target import TargetFile
-from trex_paxos.runtime import durable
+from trex_paxos.runtime.system import durable
 
 
 @pytest.fixture

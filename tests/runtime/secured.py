@@ -7,7 +7,7 @@ import ssl
 from tests.credentials import papers
 from tests.voters.archive.scenes import CONFIG
 from trex_paxos.runtime.http.binding import Callers, Site, proofs
-from trex_paxos.runtime.logs import event_of, fields_of
+from trex_paxos.runtime.output.logs import event_of, fields_of
 
 OLD = ssl.TLSVersion.TLSv1_2
 

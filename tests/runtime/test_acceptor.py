@@ -22,13 +22,13 @@ from tests.voters.here import SOON_S, some_cluster
 from tests.waiting import until_async
 from trex_paxos.core.wire.frames import Channel
 from trex_paxos.listeners.sql.unix_socket import serve_sql
-from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.http import connection
 from trex_paxos.runtime.http.credentials import Tls
 from trex_paxos.runtime.http.server import serving
-from trex_paxos.runtime.logs import event_of
+from trex_paxos.runtime.identity.credentials import other_end
 from trex_paxos.runtime.net import acceptor
 from trex_paxos.runtime.net.sockets import server_socket
+from trex_paxos.runtime.output.logs import event_of
 from trex_paxos.voters.net import frame_server
 from trex_paxos.voters.net.frame_server import FrameConnection, FrameServer, accept_tls
 

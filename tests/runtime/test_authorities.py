@@ -24,12 +24,12 @@ from tests.voters.archive.scenes import CONFIG
 from trex_paxos.core.access.outside import OutsideRules, RuleKeys, rule_text
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.monitoring.vitals import EtcdState
-from trex_paxos.runtime import tls_chains
 from trex_paxos.runtime.http import guard
 from trex_paxos.runtime.http.credentials import Tokens, port_trouble
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.guard import Guard, Presented
 from trex_paxos.runtime.http.logins import Logins
+from trex_paxos.runtime.identity import tls_chains
 
 DAY_S = 86400
 TOKEN = b"a-token-of-enough-characters"

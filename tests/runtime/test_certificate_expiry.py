@@ -11,10 +11,10 @@ from msgspec.structs import replace
 from trex_paxos.admin import authority
 from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.runtime.certificate_expiry import Expiry
-from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http import validity
+from trex_paxos.runtime.identity.certificate_expiry import Expiry
+from trex_paxos.runtime.identity.cluster_file import read_cluster
+from trex_paxos.runtime.identity.credentials import Credentials
 
 DAY_S = 86400
 LOG = logging.getLogger("trex.tested")

@@ -3,7 +3,7 @@
 import gc
 from contextlib import ExitStack
 
-from trex_paxos.runtime.collector import collector_paused
+from trex_paxos.runtime.interpreter.collector import collector_paused
 
 
 def test_the_collector_runs_again_only_after_the_last_of_overlapping_pauses():

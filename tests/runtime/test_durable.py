@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from trex_paxos.admin.authority import _write_private
-from trex_paxos.runtime import durable
-from trex_paxos.runtime.durable import SyncedSteps, make_folder, move_whole, write_whole
+from trex_paxos.runtime.system import durable
+from trex_paxos.runtime.system.durable import SyncedSteps, make_folder, move_whole, write_whole
 
 
 @pytest.fixture

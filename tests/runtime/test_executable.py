@@ -14,14 +14,14 @@ from pathlib import Path
 import pytest
 
 from tests.waiting import SOON_S, until_async
-from trex_paxos.runtime.executable import NoInterpreterError, python_executable
-from trex_paxos.runtime.logs import event_of, fields_of
-from trex_paxos.runtime.supervisor import Supervisor
+from trex_paxos.runtime.output.logs import event_of, fields_of
+from trex_paxos.runtime.processes.executable import NoInterpreterError, python_executable
+from trex_paxos.runtime.processes.supervisor import Supervisor
 
 UWSGI = shutil.which("uwsgi")
 SUPERVISE = """
 import asyncio, logging, pathlib, sys
-from trex_paxos.runtime.supervisor import Supervisor
+from trex_paxos.runtime.processes.supervisor import Supervisor
 
 async def main():
     lines = asyncio.Queue()
@@ -82,7 +82,7 @@ async def test_a_frozen_program_logs_one_error_and_is_not_started_again(
 ):
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     monkeypatch.setattr(sys, "executable", str(tmp_path / "shop"))
-    monkeypatch.setattr("trex_paxos.runtime.supervisor.RESTART_S_MIN", 0)
+    monkeypatch.setattr("trex_paxos.runtime.processes.supervisor.RESTART_S_MIN", 0)
     child = Supervisor(["child"], logging.getLogger("trex.voter"), "child", {})
     running = asyncio.create_task(child.run())
     await until_async(lambda: child.is_down)

@@ -15,11 +15,11 @@ from tests.credentials import folder
 from tests.voters.here import some_cluster
 from trex_paxos.admin.cluster_init import cluster_file
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.runtime import files
-from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.credentials import Tls, Tokens
-from trex_paxos.runtime.logs import TextLines
+from trex_paxos.runtime.identity.cluster_file import read_cluster
+from trex_paxos.runtime.identity.credentials import Credentials
+from trex_paxos.runtime.output.logs import TextLines
+from trex_paxos.runtime.system import files
 
 DASH = Path("-")
 DEEP_KEY = "a" + ".a" * 30_000 + " = 1\n"

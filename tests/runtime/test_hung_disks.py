@@ -23,13 +23,13 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.aio import disk_calls
 from trex_paxos.runtime.aio.disk_calls import DiskPoll, StalledError, ask_disk, stalled_paths
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import listening
 from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.runtime.http.credentials import Tokens
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.logins import Logins
-from trex_paxos.runtime.shell import start_shell
+from trex_paxos.runtime.identity.credentials import Credentials
+from trex_paxos.runtime.processes.shell import start_shell
 from trex_paxos.voters import connect, open_driver
 
 TOKEN = "a-token-of-enough-characters"

@@ -2,7 +2,7 @@
 
 import os
 
-from trex_paxos.runtime.kept_leases import is_kept, keeping
+from trex_paxos.client.kept_leases import is_kept, keeping
 
 
 def test_a_lease_is_kept_until_its_last_block_ends():

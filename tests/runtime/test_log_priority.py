@@ -30,7 +30,7 @@ def journal_of(*command, is_redirected=False, cwd=None):
 
 LEVELS = """
 import logging
-from trex_paxos.runtime.logs import log_to_stderr
+from trex_paxos.runtime.output.logs import log_to_stderr
 log = logging.getLogger("trex.voter")
 log_to_stderr(log, logging.DEBUG)
 for level in (logging.DEBUG, logging.INFO, logging.WARNING):
@@ -70,7 +70,7 @@ def test_the_logging_of_an_application_is_left_alone():
 
 PROGRAM = """
 import os, resource, signal
-from trex_paxos.runtime import process
+from trex_paxos.runtime.processes import process
 process.LIFE_S_MIN = 0
 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
 def hangs_here(prog_name):

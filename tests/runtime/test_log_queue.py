@@ -14,7 +14,7 @@ from tests.waiting import SOON_S
 
 START = """
 import atexit, logging, os, signal, sys, threading
-from trex_paxos.runtime import log_queue, logs
+from trex_paxos.runtime.output import log_queue, logs
 log = logging.getLogger("trex.voter")
 logs.log_to_stderr(log, voter=7)
 def count(numbers):

@@ -10,7 +10,7 @@ from collections import Counter
 import pytest
 
 from tests.command import run
-from trex_paxos.runtime.log_repeats import AGAIN_S, BURST, FORGET_S, LINES_MAX, Line, Repeats
+from trex_paxos.runtime.output.log_repeats import AGAIN_S, BURST, FORGET_S, LINES_MAX, Line, Repeats
 
 
 class Log:
@@ -98,7 +98,7 @@ def test_no_count_is_lost_and_the_memory_is_bounded():
 
 PROGRAM = """
 import logging, sys
-from trex_paxos.runtime import logs
+from trex_paxos.runtime.output import logs
 logs.AGAIN_S = float(sys.argv[1])
 log = logging.getLogger("trex.voter")
 logs.log_to_stderr(log)

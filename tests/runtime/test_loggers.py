@@ -5,7 +5,7 @@ import re
 
 from tests.conftest import ROOT
 from tests.released.log_events import FOLDERS
-from trex_paxos.runtime.logs import LOGGERS, log_event
+from trex_paxos.runtime.output.logs import LOGGERS, log_event
 
 
 def test_each_logger_of_the_source_gives_its_fields(caplog):

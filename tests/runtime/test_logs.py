@@ -9,13 +9,13 @@ import sys
 import pytest
 
 from tests.voters.here import SOON_S
-from trex_paxos.runtime.logs import fields_of
-from trex_paxos.runtime.supervisor import Supervisor
+from trex_paxos.runtime.output.logs import fields_of
+from trex_paxos.runtime.processes.supervisor import Supervisor
 
 NOISY = """
 import asyncio, logging, socket, sys, threading, warnings
-from trex_paxos.runtime.logs import log_to_stderr
-from trex_paxos.runtime.process import serve
+from trex_paxos.runtime.output.logs import log_to_stderr
+from trex_paxos.runtime.processes.process import serve
 
 log = logging.getLogger("trex.voter")
 log_to_stderr(log, voter=7)
@@ -75,7 +75,7 @@ def test_each_line_is_one_event(loop):
 
 CHILD = """
 import logging, sys
-from trex_paxos.runtime.logs import log_event, log_to_stderr
+from trex_paxos.runtime.output.logs import log_event, log_to_stderr
 print("no JSON", file=sys.stderr, flush=True)
 log = logging.getLogger("trex.voter")
 log_to_stderr(log)
@@ -89,7 +89,7 @@ async def test_the_child_of_another_program_logs_through_its_logging(tmp_path, m
     (tmp_path / "child.py").write_text(CHILD)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.setattr(logging.getLogger(), "handlers", [])
-    monkeypatch.setattr("trex_paxos.runtime.supervisor.END_S_MAX", SOON_S)
+    monkeypatch.setattr("trex_paxos.runtime.processes.supervisor.END_S_MAX", SOON_S)
     records = asyncio.Queue()
     handler = logging.Handler()
     handler.emit = records.put_nowait
@@ -113,7 +113,7 @@ async def test_the_child_of_another_program_logs_through_its_logging(tmp_path, m
 def test_a_child_that_has_closed_its_input_is_told_nothing(loop, tmp_path, monkeypatch, caplog):
     (tmp_path / "deaf.py").write_text("import os, time; os.close(0); time.sleep(99)")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    monkeypatch.setattr("trex_paxos.runtime.supervisor.END_S_MAX", 0.01)
+    monkeypatch.setattr("trex_paxos.runtime.processes.supervisor.END_S_MAX", 0.01)
 
     async def main():
         child = Supervisor(["deaf"], logging.getLogger("trex.voter"), "child", {})

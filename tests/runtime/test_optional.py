@@ -5,8 +5,8 @@ import logging
 
 import anyio
 
-from trex_paxos.runtime import optional
-from trex_paxos.runtime.logs import fields_of
+from trex_paxos.runtime.output.logs import fields_of
+from trex_paxos.runtime.processes import optional
 
 
 async def test_a_part_that_fails_later_runs_again_until_it_is_cancelled(monkeypatch, caplog):

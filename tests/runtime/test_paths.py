@@ -4,7 +4,7 @@ import os
 import pytest
 from repair.on_server import paths as on_server
 
-from trex_paxos.runtime import paths
+from trex_paxos.runtime.system import paths
 
 QUESTIONS = (paths.exists, paths.is_dir, paths.is_file, on_server.exists, on_server.is_dir)
 

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from trex_paxos.runtime import portable
+from trex_paxos.runtime.system import portable
 
 
 @pytest.fixture

@@ -1,7 +1,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from trex_paxos.runtime.prefixes import shared_prefix
+from trex_paxos.runtime.interpreter.prefixes import shared_prefix
 
 
 @given(st.lists(st.text("ab/", max_size=4), min_size=1))

@@ -13,7 +13,13 @@ from trex_paxos.admin.cluster_init import cluster_file
 from trex_paxos.core.cluster import ConfigError, parse_cluster
 from trex_paxos.core.credentials import ExpiredError, NotYetValidError
 from trex_paxos.runtime.net.sockets import AddressError
-from trex_paxos.runtime.process import SERVICE_WAIT_S, START_WAIT_S, look_up, missing, start_wait_s
+from trex_paxos.runtime.processes.process import (
+    SERVICE_WAIT_S,
+    START_WAIT_S,
+    look_up,
+    missing,
+    start_wait_s,
+)
 
 
 def caused(number: int, file: str | None = None) -> ConfigError:

@@ -14,7 +14,7 @@ from trex_paxos.runtime.net import progress
 from trex_paxos.runtime.net.catchup_client import CatchupLink
 from trex_paxos.runtime.net.catchup_server import CatchupPeer, _answer_requests
 from trex_paxos.runtime.net.progress import PROGRESS_BYTES, Outflow
-from trex_paxos.runtime.portable import IS_LINUX
+from trex_paxos.runtime.system.portable import IS_LINUX
 
 TIMEOUT_S = 5
 PACES = pytest.mark.parametrize(

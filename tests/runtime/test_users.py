@@ -24,7 +24,7 @@ from trex_paxos.runtime.http import logins, users
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.guard import Guard, Presented
 from trex_paxos.runtime.http.logins import Logins
-from trex_paxos.runtime.logs import event_of
+from trex_paxos.runtime.output.logs import event_of
 
 CLUSTER = bytes(16)
 OURS, THEIRS = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()

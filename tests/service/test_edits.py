@@ -20,7 +20,7 @@ from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.seed import SeedTail, encode_seed
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, encode_snapshot
-from trex_paxos.runtime.code_fingerprint import portable_code_of
+from trex_paxos.runtime.interpreter.code_fingerprint import portable_code_of
 from trex_paxos.service.definition.service import load_service
 
 pytestmark = pytest.mark.compatibility

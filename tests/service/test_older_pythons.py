@@ -15,7 +15,7 @@ from tests.service.local import Local
 from tests.service.test_edits import deployed, rehearsal, restored
 from trex_paxos.core.metadata.calls import split_state
 from trex_paxos.core.metadata.state import StateError
-from trex_paxos.runtime.code_fingerprint import CodeHistory, code_of
+from trex_paxos.runtime.interpreter.code_fingerprint import CodeHistory, code_of
 from trex_paxos.service.calls.kept_calls import KeptCalls
 
 pytestmark = pytest.mark.compatibility

@@ -12,7 +12,7 @@ from tests.doors.sites import Site
 from tests.waiting import until_async
 from trex_paxos.client.driver.connection import _Link, _linked
 from trex_paxos.client.driver.relayed import link_through
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.testing import cluster as testing
 from trex_paxos.voters.server.voter import Voter
 

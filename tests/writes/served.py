@@ -17,10 +17,10 @@ from trex_paxos.core.access import Grant
 from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http import service
 from trex_paxos.listeners.writes.routes import open_writes
-from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import Callers, Site
 from trex_paxos.runtime.http.credentials import Tls
+from trex_paxos.runtime.identity.cluster_file import read_cluster
+from trex_paxos.runtime.identity.credentials import Credentials
 
 PATIENT_S = 50
 _numbers = itertools.count(1)

@@ -14,7 +14,7 @@ from tests.e2e.harness import wait_until_gone
 from tests.etcd.processes import SOON_S, cluster, event, start
 from tests.waiting import until
 from trex_paxos.core.access import Grant
-from trex_paxos.runtime.process import REFUSED
+from trex_paxos.runtime.processes.process import REFUSED
 
 __all__ = ["cluster"]
 pytestmark = pytest.mark.e2e

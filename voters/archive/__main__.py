@@ -48,12 +48,12 @@ from trex_paxos.core.cluster import ClusterConfig, ConfigError, address_mark
 from trex_paxos.core.monitoring.vitals import VITALS
 from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.runtime.aio.loop_thread import loop_options
-from trex_paxos.runtime.cluster_file import credentials_folder, read_cluster
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import Site
-from trex_paxos.runtime.logs import log_to_stderr
-from trex_paxos.runtime.paths import exists
-from trex_paxos.runtime.supervisor import reporter, say_ready, watch_owner
+from trex_paxos.runtime.identity.cluster_file import credentials_folder, read_cluster
+from trex_paxos.runtime.identity.credentials import Credentials
+from trex_paxos.runtime.output.logs import log_to_stderr
+from trex_paxos.runtime.processes.supervisor import reporter, say_ready, watch_owner
+from trex_paxos.runtime.system.paths import exists
 from trex_paxos.voters.archive.answers import Archive
 from trex_paxos.voters.archive.ports import Ports
 from trex_paxos.voters.archive.server import ArchiveServer

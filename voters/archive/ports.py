@@ -15,7 +15,7 @@ import anyio
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.runtime.http.binding import Site
-from trex_paxos.runtime.optional import OptionalPart
+from trex_paxos.runtime.processes.optional import OptionalPart
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.logs import LOG
 

@@ -36,7 +36,7 @@ from trex_paxos.core.wire.messages import (
     SnapshotRequest,
 )
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
-from trex_paxos.runtime.credentials import Credentials, tls_trouble
+from trex_paxos.runtime.identity.credentials import Credentials, tls_trouble
 from trex_paxos.runtime.net.catchup_client import CatchupLink
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook

@@ -64,7 +64,7 @@ from trex_paxos.core.wire.messages import (
     Submit,
     VoterRequest,
 )
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.acceptor import HandshakeLimits, QueueingAcceptor
 from trex_paxos.runtime.net.gate import Gate
 from trex_paxos.voters.logs import log

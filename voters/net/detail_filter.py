@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 from trex_paxos.core.wire.frames import HEADER_BYTES
-from trex_paxos.runtime.portable import IS_LINUX
+from trex_paxos.runtime.system.portable import IS_LINUX
 
 PASSES_ONE_IN: Final = 16
 """Some details pass, because a voter that hears nothing takes the group for broken."""

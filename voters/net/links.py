@@ -24,11 +24,11 @@ from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Identity, encode_body
 from trex_paxos.core.wire.messages import RelayOpen
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
-from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
+from trex_paxos.runtime.identity.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.resolver import resolved
 from trex_paxos.runtime.net.sockets import AddressError
-from trex_paxos.runtime.portable import IS_LINUX, send_queue
+from trex_paxos.runtime.system.portable import IS_LINUX, send_queue
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.frame_server import Count, FrameConnection, FrameServer

@@ -65,7 +65,7 @@ from trex_paxos.core.wire.messages import (
     SealTold,
 )
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.own_network import loopback_trouble
 from trex_paxos.runtime.net.resolver import address_to_bind, resolved
 from trex_paxos.runtime.net.sender_version import with_version

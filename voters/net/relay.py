@@ -25,7 +25,7 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.wire.frames import Channel, Identity, encode_body, frame
 from trex_paxos.core.wire.messages import Answer, Refusal, RefusalReason, RelayOpen, RelayRequest
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
-from trex_paxos.runtime.credentials import Credentials, other_end
+from trex_paxos.runtime.identity.credentials import Credentials, other_end
 from trex_paxos.runtime.net.acceptor import CROWD_HANDSHAKE_S, GOODBYE_S, HANDSHAKE_S
 from trex_paxos.runtime.net.inner_tls import InnerTls
 from trex_paxos.runtime.net.keepalive import keep_alive

@@ -32,9 +32,9 @@ from trex_paxos.core.seed import SeedTail, encode_seed, machine_of
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, Snapshot, SnapshotError, encode_snapshot
 from trex_paxos.core.wire.messages import SNAPSHOT_SLOTS
-from trex_paxos.runtime.durable import write_whole
-from trex_paxos.runtime.files import write_file
-from trex_paxos.runtime.paths import exists, is_dir
+from trex_paxos.runtime.system.durable import write_whole
+from trex_paxos.runtime.system.files import write_file
+from trex_paxos.runtime.system.paths import exists, is_dir
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.recovery.restore import check_machine, replayed
 from trex_paxos.voters.server.admin.replay_check import lost_record

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from trex_paxos.core.snapshot import read_header
-from trex_paxos.runtime.files import read_file
+from trex_paxos.runtime.system.files import read_file
 
 SEED_BYTES_MAX: Final = 16 << 30
 """Maximum size of a seed. This is far above the size of the built-in state, because a custom state

@@ -21,7 +21,7 @@ from trex_paxos.core.wire.messages import (
     Refusal,
     RefusalReason,
 )
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.gate import Gate
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.server.replica import Replica

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from trex_paxos.core.access.outside import RuleKeys
 from trex_paxos.core.cluster import VoterEntry
-from trex_paxos.runtime.supervisor import Supervisor
+from trex_paxos.runtime.processes.supervisor import Supervisor
 from trex_paxos.voters.config import ArchiveSetup
 from trex_paxos.voters.logs import LOG
 from trex_paxos.voters.net.archive_channel import ArchiveChannel, ArchiveSettings, Places

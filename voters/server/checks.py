@@ -19,8 +19,8 @@ from trex_paxos.core.metadata.commands import ConfigEntry
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Config, DiskRoom, State, voters_now
 from trex_paxos.core.wire.messages import Answer, Genesis, Refusal, RefusalReason, RevokeRequest
-from trex_paxos.runtime.certificate_expiry import Expiry
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.certificate_expiry import Expiry
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.clients import ClientConnection, ClientServer

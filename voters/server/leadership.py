@@ -61,7 +61,7 @@ from trex_paxos.core.wire.messages import (
     ValueWithCaller,
     encode_value,
 )
-from trex_paxos.runtime.logs import command_id
+from trex_paxos.runtime.output.logs import command_id
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.crowds import RECONNECT_S_MAX, Crowds
 from trex_paxos.voters.server.admission import KeyGiver

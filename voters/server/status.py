@@ -43,10 +43,10 @@ from trex_paxos.core.wire.messages import (
     Transition,
     VoterDigest,
 )
-from trex_paxos.runtime.certificate_expiry import own_standing
-from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.portable import clock_ms
-from trex_paxos.runtime.process import product_version
+from trex_paxos.runtime.identity.certificate_expiry import own_standing
+from trex_paxos.runtime.identity.credentials import Credentials
+from trex_paxos.runtime.processes.process import product_version
+from trex_paxos.runtime.system.portable import clock_ms
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.clients import ClientServer

@@ -93,8 +93,8 @@ from trex_paxos.core.wire.messages import (
     Submit,
 )
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
-from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.portable import clock_ms
+from trex_paxos.runtime.identity.credentials import Credentials
+from trex_paxos.runtime.system.portable import clock_ms
 from trex_paxos.voters.config import ResultsDifferError, VoterFailedError
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.address_book import AddressBook, seat_of

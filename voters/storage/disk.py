@@ -10,8 +10,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from trex_paxos.runtime.aio.forks import keep_from_children
-from trex_paxos.runtime.durable import sync_path
-from trex_paxos.runtime.portable import IS_LINUX, reserve, sync_data, sync_file
+from trex_paxos.runtime.system.durable import sync_path
+from trex_paxos.runtime.system.portable import IS_LINUX, reserve, sync_data, sync_file
 
 
 class Disk:

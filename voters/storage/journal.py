@@ -62,9 +62,9 @@ from trex_paxos.core.wire.frames import (
 )
 from trex_paxos.core.wire.messages import NO_BALLOT
 from trex_paxos.runtime.aio.green_threads import SimpleQueue
-from trex_paxos.runtime.durable import SECTOR_BYTES
-from trex_paxos.runtime.paths import is_dir
-from trex_paxos.runtime.portable import Wakeup
+from trex_paxos.runtime.system.durable import SECTOR_BYTES
+from trex_paxos.runtime.system.paths import is_dir
+from trex_paxos.runtime.system.portable import Wakeup
 from trex_paxos.voters.storage.disk import Disk, naming, write_all
 from trex_paxos.voters.storage.segments import (
     HEAD_BYTES,

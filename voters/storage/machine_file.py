@@ -18,7 +18,7 @@ from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.core.wire.messages import Kind, decode_value
-from trex_paxos.runtime.durable import write_whole
+from trex_paxos.runtime.system.durable import write_whole
 
 MACHINE_FILE: Final = "MACHINE"
 STRAY_SHARE: Final = 0.1

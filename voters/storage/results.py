@@ -31,8 +31,8 @@ from typing import Final
 from zlib import crc32
 
 from trex_paxos.runtime.aio.disk_calls import DiskPoll, StalledError, ask_disk
-from trex_paxos.runtime.durable import write_whole
-from trex_paxos.runtime.paths import is_dir
+from trex_paxos.runtime.system.durable import write_whole
+from trex_paxos.runtime.system.paths import is_dir
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.disk import Disk, write_all
 

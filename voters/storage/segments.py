@@ -93,7 +93,7 @@ from trex_paxos.core.wire.frames import (
     unframe,
 )
 from trex_paxos.core.wire.messages import TCP_BODY_BYTES_MAX, Ballot, Genesis
-from trex_paxos.runtime.durable import SECTOR_BYTES, has_zero_sector
+from trex_paxos.runtime.system.durable import SECTOR_BYTES, has_zero_sector
 
 SEGMENT_SUFFIX: Final = ".journal"
 HEAD_BYTES: Final = 8 * SECTOR_BYTES

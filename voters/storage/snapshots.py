@@ -24,8 +24,8 @@ from typing import Final, Self
 
 from trex_paxos.core.snapshot import DIGEST_BYTES, Snapshot, SnapshotError, decode_snapshot
 from trex_paxos.core.wire.messages import Genesis, SnapshotOffer
-from trex_paxos.runtime.durable import DRAFT_SUFFIX, SyncedSteps
-from trex_paxos.runtime.paths import exists
+from trex_paxos.runtime.system.durable import DRAFT_SUFFIX, SyncedSteps
+from trex_paxos.runtime.system.paths import exists
 from trex_paxos.voters.storage.disk import Disk, naming, write_all
 
 SUFFIX: Final = ".snapshot"

@@ -23,7 +23,7 @@ from trex_paxos.etcd.store.errors import denied
 from trex_paxos.etcd.store.keyspace import Keyspace
 from trex_paxos.etcd.wire.messages import SnapshotResponse
 from trex_paxos.listeners.writes import snapshots
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 
 BACKUP_STEP_S: Final = 60.0
 """The longest wait for the leader to write a snapshot, and for each piece of the snapshot, in

@@ -20,7 +20,7 @@ from trex_paxos.core.stream.roster import LISTENERS_MAX
 from trex_paxos.core.wire.messages import ListenerDigest, ListenerReport
 from trex_paxos.etcd.rpc import Code, RpcCaller, RpcError, etcd_error
 from trex_paxos.etcd.store.errors import LOG
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 ANY_HOSTS: Final = ("0.0.0.0", "::")
 DEFAULT_PORTS: Final = (80, 443)

@@ -19,7 +19,7 @@ from trex_paxos.etcd.importer.roles import differences_of, map_user, read_etcd_u
 from trex_paxos.etcd.importer.source import EtcdAccess, EtcdError, EtcdSource
 from trex_paxos.health.fmt import visible
 from trex_paxos.runtime.http.users import User, read_users
-from trex_paxos.runtime.paths import exists, is_dir
+from trex_paxos.runtime.system.paths import exists, is_dir
 
 PASSWORD_TRIES: Final = 3
 _T = TypeVar("_T")

@@ -13,7 +13,7 @@ from trex_paxos.core.metadata.kv.transitions import (
     ROWS_LIMIT,
 )
 from trex_paxos.etcd.rpc import Code, RpcError, etcd_error
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 LOG: Final = logging.getLogger("trex.etcd")
 

@@ -47,7 +47,7 @@ from trex_paxos.etcd.wire import messages
 from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStoppedError, replica_of
 from trex_paxos.listeners.writes.rights import shared_prefixes
 from trex_paxos.runtime.http.errors import RefusedError
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 REQUEST_S: Final = 7.0
 """The longest wait for the cluster, in seconds, as in etcd."""

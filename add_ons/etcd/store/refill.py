@@ -31,7 +31,7 @@ from trex_paxos.listeners.machines import MetadataOnly, metadata_in
 from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.listeners.source.catchup import CatchupError
 from trex_paxos.listeners.source.network import Archives
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 SLICE_SLOTS: Final = 32
 """Slots applied between two rests. They take about a millisecond."""

@@ -53,7 +53,7 @@ def _saying_warnings() -> Iterator[None]:
     import logging
 
     from trex_paxos.partitions.client.waiting import LOG
-    from trex_paxos.runtime.logs import event_of, fields_of, logs_to_stderr
+    from trex_paxos.runtime.output.logs import event_of, fields_of, logs_to_stderr
 
     def say_instead(record: logging.LogRecord) -> bool:
         is_creation = event_of(record) == "client.group.created"

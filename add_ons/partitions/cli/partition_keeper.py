@@ -30,7 +30,7 @@ from trex_paxos.partitions.client.groups import STOP_S
 from trex_paxos.partitions.client.partition import Partition, grant_of
 from trex_paxos.partitions.client.waiting import LOG, despite_cancellation
 from trex_paxos.partitions.client.worker import Worker
-from trex_paxos.runtime.logs import event_of, fields_of, flush_log, logs_to_stderr
+from trex_paxos.runtime.output.logs import event_of, fields_of, flush_log, logs_to_stderr
 
 _NOTICES: Final = {
     "client.worker.joined": "worker {worker!r} has joined {group!r}",

@@ -141,7 +141,7 @@ def partitions_run(
     )
     from trex_paxos.partitions.cli.trees import last_chance_s
     from trex_paxos.partitions.client.groups import default_name
-    from trex_paxos.runtime.portable import IS_LINUX
+    from trex_paxos.runtime.system.portable import IS_LINUX
 
     if not IS_LINUX:
         end(

@@ -43,7 +43,7 @@ from trex_paxos.partitions.client.worker import (
 )
 from trex_paxos.partitions.core import steps
 from trex_paxos.partitions.core.view import GroupInfo, WorkerInfo, info_of
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 STOP_S: Final = 30.0
 """Default seconds after which a function that has not stopped is reported."""

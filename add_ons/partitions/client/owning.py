@@ -21,7 +21,7 @@ from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.partitions.client.runs import Runs
 from trex_paxos.partitions.client.waiting import LOG, Signal, changed, pause
 from trex_paxos.partitions.core import steps
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 WAITS_MAX: Final = 4096
 """A worker waits for this many partitions at a time, since a leader limits such waits."""

@@ -32,7 +32,7 @@ from trex_paxos.partitions.client.health import read_health, record_deaths
 from trex_paxos.partitions.client.waiting import LOG, KeyWatches, Signal, changed, pause
 from trex_paxos.partitions.core import steps
 from trex_paxos.partitions.core.planning import Seen, planned, tidying
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 YIELD_S: Final = 1.0
 """Seconds for which a worker on probation (one that joined after a death in the group) leaves the

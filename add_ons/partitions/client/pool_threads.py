@@ -24,7 +24,7 @@ import anyio
 
 from trex_paxos.partitions.client.waiting import LOG
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 LOOK_S: Final = 0.01
 """Seconds between two checks of the threads."""

@@ -26,7 +26,7 @@ from trex_paxos.partitions.client.partition import (
 from trex_paxos.partitions.client.waiting import LOG
 from trex_paxos.partitions.core import failures
 from trex_paxos.partitions.core.failures import Streak
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 LOOK_S: Final = 1.0
 """Seconds between two checks whether a function that has failed before now works."""

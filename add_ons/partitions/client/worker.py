@@ -35,7 +35,7 @@ from trex_paxos.partitions.client.runs import Runs
 from trex_paxos.partitions.client.waiting import LOG, Signal, changed, pause
 from trex_paxos.partitions.core import deaths, steps
 from trex_paxos.runtime.aio.own_task import error_of_block, in_own_task
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 LEAVE_S: Final = 5.0
 """Seconds that a worker's last requests may take. After that, the lease is left to expire."""

@@ -11,7 +11,11 @@ from collections import Counter
 from collections.abc import Collection
 from typing import Final
 
-from trex_paxos.runtime.code_fingerprint import changed_parts, in_this_python, parts_in_words
+from trex_paxos.runtime.interpreter.code_fingerprint import (
+    changed_parts,
+    in_this_python,
+    parts_in_words,
+)
 from trex_paxos.service.calls.origin import Origin, origin_of, version_changes
 from trex_paxos.service.definition.initial_state import REACHED_MAX, reached
 from trex_paxos.service.definition.service import Service

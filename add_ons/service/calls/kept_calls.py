@@ -16,7 +16,7 @@ import msgspec
 from trex_paxos.core.metadata.calls import is_service, without_texts
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import StateError
-from trex_paxos.runtime.code_fingerprint import (
+from trex_paxos.runtime.interpreter.code_fingerprint import (
     Code,
     changed_parts,
     code_of,

@@ -17,7 +17,7 @@ import msgspec
 
 from trex_paxos.core.levels import CODE_PRINTS_LEVEL, ORIGIN_LEVEL
 from trex_paxos.core.metadata.state import StateError
-from trex_paxos.runtime.code_fingerprint import Code, older_checksums, portable_code_of
+from trex_paxos.runtime.interpreter.code_fingerprint import Code, older_checksums, portable_code_of
 from trex_paxos.service.definition.class_info import class_info_of
 from trex_paxos.service.definition.initial_state import can_change
 from trex_paxos.service.definition.methods import Method

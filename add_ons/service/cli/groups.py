@@ -42,7 +42,7 @@ def read_groups(call: Call) -> list[GroupFile]:
     credentials do not match the groups in number.
     """
     from trex_paxos.core.cluster import ConfigError
-    from trex_paxos.runtime.files import is_stream
+    from trex_paxos.runtime.system.files import is_stream
     from trex_paxos.service.shards.groups import find_groups
 
     for file in call.groups:

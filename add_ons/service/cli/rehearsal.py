@@ -17,7 +17,7 @@ from trex_paxos.core.machine import StateUnwritable, TooOld
 from trex_paxos.core.metadata.calls import BUCKETS, StateHead, split_state
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.seed import Seed, SeedTail, commands_in, encode_seed, machine_of, merge
-from trex_paxos.runtime.code_fingerprint import parts_in_words
+from trex_paxos.runtime.interpreter.code_fingerprint import parts_in_words
 from trex_paxos.service.calls.edits import NOT_JUDGED, Edits, stored_classes
 from trex_paxos.service.calls.origin import (
     Origin,

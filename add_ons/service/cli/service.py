@@ -24,7 +24,7 @@ from trex_paxos.cli.common import (
     reports_errors,
     say,
 )
-from trex_paxos.runtime.paths import exists, is_file
+from trex_paxos.runtime.system.paths import exists, is_file
 from trex_paxos.service.cli.groups import read_groups
 
 if TYPE_CHECKING:
@@ -106,7 +106,7 @@ def _taken(call: Call, what: str = "a dump") -> list[Seed]:
     from trex_paxos.core.machine import SERVICE_PREFIX
     from trex_paxos.core.request_errors import TrexError, Unauthorized
     from trex_paxos.core.seed import decode_seed
-    from trex_paxos.runtime.credentials import Credentials
+    from trex_paxos.runtime.identity.credentials import Credentials
     from trex_paxos.service.shards.groups import open_groups
 
     files, seeds = read_groups(call), []
@@ -173,8 +173,8 @@ def load(
 
     Exit code 1: the file has faults. Each is printed with its path, and nothing is written.
     """
-    from trex_paxos.runtime import files
-    from trex_paxos.runtime.durable import write_whole
+    from trex_paxos.runtime.system import files
+    from trex_paxos.runtime.system.durable import write_whole
     from trex_paxos.service import ServiceError
     from trex_paxos.service.definition.service import load_service
     from trex_paxos.service.dumps.checking import parsed
@@ -281,8 +281,8 @@ def rehearse(
 
 def _rehearsed(call: Call, service: str, backups: list[Path], outs: list[Path]) -> Rehearsed:
     from trex_paxos.admin.backup import read_seeds
-    from trex_paxos.runtime import files
-    from trex_paxos.runtime.durable import write_whole
+    from trex_paxos.runtime.system import files
+    from trex_paxos.runtime.system.durable import write_whole
     from trex_paxos.service import ServiceError
     from trex_paxos.service.cli.rehearsal import Rehearsal, Rehearsed, names_commands
     from trex_paxos.service.definition.service import load_service

@@ -101,7 +101,7 @@ def drain(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The group's cluster file.")],
 ) -> None:
     """Move all buckets of one group to the others. The group can then be shut down."""
-    from trex_paxos.runtime.cluster_file import read_cluster
+    from trex_paxos.runtime.identity.cluster_file import read_cluster
 
     wanted, found = read_cluster(file)[0].cluster_id_bytes, read_groups(call)
     ids = [each.cluster.cluster_id_bytes for each in found]

@@ -22,8 +22,8 @@ from itertools import islice, permutations
 from typing import Any, Final, TypeAlias
 from zlib import crc32
 
-from trex_paxos.runtime.code_fingerprint import syntax_of
-from trex_paxos.runtime.older_pythons import spellings
+from trex_paxos.runtime.interpreter.code_fingerprint import syntax_of
+from trex_paxos.runtime.interpreter.older_pythons import spellings
 from trex_paxos.service.definition.old_lambdas import CONSTANT_STEPS, Function, named_as_on_3_11
 
 _Codes: TypeAlias = dict[str, types.CodeType]

@@ -15,7 +15,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-from trex_paxos.runtime.paths import is_dir
+from trex_paxos.runtime.system.paths import is_dir
 
 OBJECT_FORM: Final = "TRex object form 2"
 """Version 0.3.0 writes queues, lambdas and some subclasses as other bytes."""

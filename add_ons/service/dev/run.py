@@ -12,7 +12,7 @@ from trex_paxos.cli.dev.run import START_S, DevCluster, DevFailedError, DevServi
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.machine import SERVICE_PREFIX
 from trex_paxos.core.request_errors import TrexError
-from trex_paxos.runtime.logs import event_of, fields_of
+from trex_paxos.runtime.output.logs import event_of, fields_of
 from trex_paxos.service import ServiceError
 from trex_paxos.service.definition.service import load_service, service_of
 from trex_paxos.service.shards.groups import find_groups, open_groups

@@ -18,8 +18,8 @@ from trex_paxos.listeners.blocking import BlockingListener
 from trex_paxos.listeners.listener import ListenerStoppedError
 from trex_paxos.listeners.options import DEFAULT_OPTIONS, ListenerOptions
 from trex_paxos.runtime.aio.forks import why_not_here
-from trex_paxos.runtime.attributes import replaceable_property
-from trex_paxos.runtime.cluster_file import ClusterSource
+from trex_paxos.runtime.identity.cluster_file import ClusterSource
+from trex_paxos.runtime.interpreter.attributes import replaceable_property
 from trex_paxos.service.definition.methods import Method
 from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.listener.local_queries import LocalQueries, Target

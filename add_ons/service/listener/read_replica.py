@@ -24,7 +24,7 @@ from trex_paxos.listeners.options import DEFAULT_OPTIONS, ListenerOptions
 from trex_paxos.listeners.reads import DivergedError, NotReadyError
 from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.runtime.aio.own_task import in_own_task
-from trex_paxos.runtime.cluster_file import ClusterSource
+from trex_paxos.runtime.identity.cluster_file import ClusterSource
 from trex_paxos.service.definition.methods import Method
 from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.listener.local_queries import (

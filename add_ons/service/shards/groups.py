@@ -28,7 +28,7 @@ from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.core.request_errors import OutcomeUnknown, Rejected, TrexError
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.runtime.aio.own_task import in_own_task
-from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
+from trex_paxos.runtime.identity.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.service.shards.buckets import GroupReport, GroupTable
 
 Folders: TypeAlias = Path | str | Sequence[Path | str | None] | None

@@ -29,7 +29,7 @@ from trex_paxos.core.metadata.calls import (
 )
 from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, TrexError, Unavailable
 from trex_paxos.core.wire.messages import Answer, Outcome
-from trex_paxos.runtime.logs import command_id
+from trex_paxos.runtime.output.logs import command_id
 from trex_paxos.service.shards.groups import (
     ShardGroup,
     all_of,

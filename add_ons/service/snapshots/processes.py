@@ -47,8 +47,8 @@ from trex_paxos.runtime.aio.forks import (
     keep_from_children,
     pass_to_children,
 )
-from trex_paxos.runtime.logs import log_event
-from trex_paxos.runtime.portable import IS_LINUX
+from trex_paxos.runtime.output.logs import log_event
+from trex_paxos.runtime.system.portable import IS_LINUX
 from trex_paxos.service.snapshots import forking, vitals
 from trex_paxos.service.snapshots.confinement import confine, is_deployed
 

@@ -15,8 +15,8 @@ from typing import Final
 
 import trex_paxos.runtime  # noqa: F401 - on Windows it says what is needed
 from trex_paxos.core.errors import BaseTrexError
-from trex_paxos.runtime.executable import python_executable
-from trex_paxos.runtime.paths import exists
+from trex_paxos.runtime.processes.executable import python_executable
+from trex_paxos.runtime.system.paths import exists
 from trex_paxos.service import ServiceError
 from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.testing import surroundings

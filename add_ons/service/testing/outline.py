@@ -19,7 +19,7 @@ from types import NoneType, SimpleNamespace
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from trex_paxos.runtime.prefixes import shared_prefix
+from trex_paxos.runtime.interpreter.prefixes import shared_prefix
 from trex_paxos.service.values.packing import field_names
 
 SHOWN_CHARS: Final = 100

@@ -11,7 +11,7 @@ from typing import Final, cast
 
 from trex_paxos.core.metadata.calls import ServiceCall, decode_request, is_service
 from trex_paxos.core.metadata.commands import CommandError
-from trex_paxos.runtime.code_fingerprint import Code, part_of
+from trex_paxos.runtime.interpreter.code_fingerprint import Code, part_of
 from trex_paxos.service.calls.meaning import CallMeaning
 from trex_paxos.service.calls.origin import Origin, decode_origin, version_changes
 from trex_paxos.service.definition.variables import names_in

@@ -14,7 +14,7 @@ from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.seed import Merged
 from trex_paxos.core.snapshot import NOT_FORMED, Snapshot
 from trex_paxos.core.wire.messages import Value
-from trex_paxos.runtime.code_fingerprint import code_of
+from trex_paxos.runtime.interpreter.code_fingerprint import code_of
 from trex_paxos.service.calls.kept_calls import KeptCall, KeptCalls, checksum_of
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.recovery.restore import Judge, UnopenedMachine, replayed_life

@@ -66,11 +66,11 @@ from trex_paxos.core.monitoring.certificates import BACKDATED_S, DAYS, lifetime_
 from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.core.wire.keys import EPOCH_MAX, FIRST_EPOCH, KEY_BYTES, Key, KeyRing
 from trex_paxos.core.wire.messages import VOTER_ID_MAX
-from trex_paxos.runtime.credentials import etcd_hosts
-from trex_paxos.runtime.durable import DRAFT_SUFFIX, make_folder, write_whole
-from trex_paxos.runtime.files import advising, how_to_own, read_regular
-from trex_paxos.runtime.paths import exists, matching
-from trex_paxos.runtime.portable import try_lock
+from trex_paxos.runtime.identity.credentials import etcd_hosts
+from trex_paxos.runtime.system.durable import DRAFT_SUFFIX, make_folder, write_whole
+from trex_paxos.runtime.system.files import advising, how_to_own, read_regular
+from trex_paxos.runtime.system.paths import exists, matching
+from trex_paxos.runtime.system.portable import try_lock
 
 AUTHORITY_FOLDER: Final = "authority"
 AUTHORITY_KEY_FILE: Final = "ca.key"

@@ -38,9 +38,9 @@ from trex_paxos.listeners.replica import STORE_FILE
 from trex_paxos.listeners.store.database import Store
 from trex_paxos.listeners.store.file import StoreError
 from trex_paxos.listeners.writes import snapshots
-from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.files import input_name
-from trex_paxos.runtime.paths import exists
+from trex_paxos.runtime.identity.credentials import Credentials
+from trex_paxos.runtime.system.files import input_name
+from trex_paxos.runtime.system.paths import exists
 from trex_paxos.voters.recovery.seed_file import read_seed_file
 
 TRIES: Final = 3

@@ -42,8 +42,8 @@ from trex_paxos.core.cluster import (
     parse_cluster,
 )
 from trex_paxos.core.credentials import FOLDER
-from trex_paxos.runtime.durable import make_folder, move_whole, write_whole
-from trex_paxos.runtime.files import advising, reason_of
+from trex_paxos.runtime.system.durable import make_folder, move_whole, write_whole
+from trex_paxos.runtime.system.files import advising, reason_of
 from trex_paxos.voters.config import LIFE_FILE, voter_paths
 from trex_paxos.voters.recovery.restore import Life, format_files
 

@@ -28,9 +28,9 @@ from trex_paxos.admin.ignore_rules import (
     with_rule,
     without_strays,
 )
-from trex_paxos.runtime.durable import write_whole
-from trex_paxos.runtime.files import read_regular
-from trex_paxos.runtime.paths import exists
+from trex_paxos.runtime.system.durable import write_whole
+from trex_paxos.runtime.system.files import read_regular
+from trex_paxos.runtime.system.paths import exists
 
 INIT_PREFIX: Final = ".init-"
 """Begins the name of the temporary folder in which a new cluster is written."""

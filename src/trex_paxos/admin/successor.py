@@ -48,10 +48,10 @@ from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.certificates import lifetime_days
 from trex_paxos.core.wire.messages import Eras
-from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
-from trex_paxos.runtime.credentials import date, etcd_hosts
-from trex_paxos.runtime.files import read_regular
-from trex_paxos.runtime.paths import exists, is_dir, is_file, matching
+from trex_paxos.runtime.identity.cluster_file import ADMIN, read_cluster
+from trex_paxos.runtime.identity.credentials import date, etcd_hosts
+from trex_paxos.runtime.system.files import read_regular
+from trex_paxos.runtime.system.paths import exists, is_dir, is_file, matching
 from trex_paxos.voters.config import LIFE_FILE, voter_paths
 from trex_paxos.voters.recovery.restore import machine_name, read_life
 from trex_paxos.voters.server.replica import Replica

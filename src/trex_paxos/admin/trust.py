@@ -13,8 +13,8 @@ from trex_paxos.core.access.outside import OutsideRules, Rule, why_no_rule_name
 from trex_paxos.core.access.outside_certificates import outside_certificate, subject_of
 from trex_paxos.core.access.patterns import SPIFFE, fits, plain_name, why_no_pattern
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.runtime.credentials import date
 from trex_paxos.runtime.http.authorities import read_bundle
+from trex_paxos.runtime.identity.credentials import date
 
 RULES_MAX: Final = 64
 BUNDLE_BYTES_MAX: Final = 64 * 1024

@@ -28,7 +28,7 @@ from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.http.binding import listening
-from trex_paxos.runtime.paths import exists, is_dir
+from trex_paxos.runtime.system.paths import exists, is_dir
 
 
 def check_agent(file: Path, held_port: str | None) -> Settings:

@@ -29,8 +29,8 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.runtime.durable import link_whole, write_whole
-from trex_paxos.runtime.paths import matching
+from trex_paxos.runtime.system.durable import link_whole, write_whole
+from trex_paxos.runtime.system.paths import matching
 from trex_paxos.version import VERSION
 
 SOCKET: Final = "agent.sock"

@@ -27,8 +27,8 @@ from trex_paxos.agent.reading import guess_name
 from trex_paxos.agent.settings import Settings
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.pacing import Doubling
-from trex_paxos.runtime.durable import write_whole
-from trex_paxos.runtime.files import read_regular
+from trex_paxos.runtime.system.durable import write_whole
+from trex_paxos.runtime.system.files import read_regular
 
 DELAY_S_MAX: Final = 1.8
 ASK_S: Final = 0.5

@@ -34,7 +34,7 @@ from trex_paxos.agent.render.turns import SharedCommand, Turns
 from trex_paxos.agent.trial import ADVICE, FileResults
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
-from trex_paxos.runtime.paths import exists, is_file
+from trex_paxos.runtime.system.paths import exists, is_file
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.listener import Listener

@@ -37,8 +37,8 @@ from trex_paxos.core.wire.messages import Problem
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.disk_calls import DiskPoll, StalledError, ask_disk
 from trex_paxos.runtime.aio.loop_thread import loop_options
-from trex_paxos.runtime.opening import found_on_disk
-from trex_paxos.runtime.process import collect_rarely, only
+from trex_paxos.runtime.identity.opening import found_on_disk
+from trex_paxos.runtime.processes.process import collect_rarely, only
 
 if TYPE_CHECKING:
     from trex_paxos.agent.port import Port

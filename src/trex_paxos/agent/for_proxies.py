@@ -14,7 +14,7 @@ from typing import Final
 
 from trex_paxos.agent.settings import Settings
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.runtime.paths import matching
+from trex_paxos.runtime.system.paths import matching
 
 VARIABLE: Final = "TREX_PROXY_AGENT"
 """No flag: a reload may start an older version with the same command line."""

@@ -12,8 +12,8 @@ from typing import Final
 from trex_paxos.agent.reading import errors_at, files_of, read_settings
 from trex_paxos.agent.settings import Settings
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.runtime.files import read_regular
-from trex_paxos.runtime.paths import is_dir
+from trex_paxos.runtime.system.files import read_regular
+from trex_paxos.runtime.system.paths import is_dir
 
 ADVICE: Final = "Rename it to NAME.toml, or to NAME.disabled if the agent should ignore it"
 _MISNAMED: Final = re.compile(r"\.(toml|tml|tmol|toml\.txt)[. ]*$", re.IGNORECASE)

@@ -40,11 +40,11 @@ from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.disk_calls import stalled_paths, why_stalled
 from trex_paxos.runtime.aio.loop_thread import loop_options
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import listening
-from trex_paxos.runtime.logs import flush_log, log_event, log_to_stderr, queue_log
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.acceptor import Acceptor
-from trex_paxos.runtime.systemd import feed_watchdog, notify
+from trex_paxos.runtime.output.logs import flush_log, log_event, log_to_stderr, queue_log
+from trex_paxos.runtime.processes.systemd import feed_watchdog, notify
 from trex_paxos.version import VERSION
 
 SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)

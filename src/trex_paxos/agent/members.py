@@ -33,8 +33,8 @@ from trex_paxos.client.holding.health import Outcome, Result
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.request_errors import Rejected, TrexError, Unauthorized
 from trex_paxos.runtime.aio.disk_calls import StalledError, ask_disk
-from trex_paxos.runtime.logs import log_event
-from trex_paxos.runtime.opening import found_on_disk
+from trex_paxos.runtime.identity.opening import found_on_disk
+from trex_paxos.runtime.output.logs import log_event
 
 CONFIRM_S: Final = 5.0
 """How long a command waits for the voters."""

@@ -11,7 +11,7 @@ import anyio
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.errors import BaseTrexError
-from trex_paxos.runtime.process import only
+from trex_paxos.runtime.processes.process import only
 
 LOG: Final = logging.getLogger("trex.agent")
 RETRY_INTERVAL_S: Final = 2.0

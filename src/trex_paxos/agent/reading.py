@@ -35,8 +35,8 @@ from trex_paxos.core.addresses import is_loopback, split_port
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.request_errors import Rejected
 from trex_paxos.core.stream.roster import NAME_BYTES_MAX
-from trex_paxos.runtime.files import how_to_read, read_regular, text_of
-from trex_paxos.runtime.paths import is_dir
+from trex_paxos.runtime.system.files import how_to_read, read_regular, text_of
+from trex_paxos.runtime.system.paths import is_dir
 
 _Table = TypeVar("_Table", bound=msgspec.Struct)
 _FORMS: Final[dict[object, str]] = {

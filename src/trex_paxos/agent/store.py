@@ -27,7 +27,7 @@ from trex_paxos.listeners.store.optional import OptionalStore
 from trex_paxos.listeners.store.stalls import StallWatch
 from trex_paxos.runtime.aio.disk_calls import why_stalled
 from trex_paxos.runtime.aio.thread_pool import Workers
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 
 class AgentStore:

@@ -40,7 +40,7 @@ from trex_paxos.cli.common import (
     exit_if_expected,
     reports_errors,
 )
-from trex_paxos.runtime.log_priority import printed_as_error
+from trex_paxos.runtime.output.log_priority import printed_as_error
 from trex_paxos.version import VERSION
 
 GC_OBJECTS: Final = 200_000
@@ -86,7 +86,7 @@ def _trex(
     if "TREX_LOG_LEVEL" in os.environ:
         import logging
 
-        from trex_paxos.runtime.logs import log_to_stderr
+        from trex_paxos.runtime.output.logs import log_to_stderr
 
         log_to_stderr(logging.getLogger("trex.client"), waits=True)
     context.obj = GlobalOptions(config, credentials)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, NoReturn, P
 
 import typer
 
-from trex_paxos.runtime.log_priority import printed_as_error
+from trex_paxos.runtime.output.log_priority import printed_as_error
 
 if TYPE_CHECKING:
     from trex_paxos.client import Client
@@ -163,7 +163,7 @@ def reader_may_leave() -> Iterator[None]:
     except OutputError as error:
         if error.errno != errno.EPIPE:
             raise
-        from trex_paxos.runtime.files import drop_output
+        from trex_paxos.runtime.system.files import drop_output
 
         drop_output()
 
@@ -196,7 +196,7 @@ def exit_if_expected(error: Exception) -> None:
     from trex_paxos.add_ons import AddOnMissingError
     from trex_paxos.core import request_errors as errors
     from trex_paxos.core.cluster import ConfigError
-    from trex_paxos.runtime.files import drop_output
+    from trex_paxos.runtime.system.files import drop_output
 
     match error:
         case errors.OutcomeUnknown():
@@ -262,13 +262,17 @@ class Call(NamedTuple):
         """Read the cluster file. Returns the configuration and the file's folder. Raises
         :class:`ConfigError` if the file is missing or invalid.
         """
-        from trex_paxos.runtime.cluster_file import read_cluster
+        from trex_paxos.runtime.identity.cluster_file import read_cluster
 
         return read_cluster(self.config)
 
     def credentials_folder(self, base: Path) -> Path:
         """The folder of the user's credentials. ``base`` is the folder of the cluster file."""
-        from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, reading_credentials
+        from trex_paxos.runtime.identity.cluster_file import (
+            ADMIN,
+            credentials_folder,
+            reading_credentials,
+        )
 
         if self.only_reads:
             return reading_credentials(base, self.credentials)
@@ -439,7 +443,7 @@ def _take_call(context: typer.Context, arguments: dict[str, Any]) -> Call:
     """Take the shared options out of ``arguments``, and return them. An option after the subcommand
     overrides the same option before the subcommand, which in turn overrides the environment.
     """
-    from trex_paxos.runtime.files import is_stream
+    from trex_paxos.runtime.system.files import is_stream
 
     outer: GlobalOptions = context.obj or GlobalOptions()
     config, credentials = arguments.pop("config"), arguments.pop("credentials")
@@ -515,7 +519,7 @@ def _refuse_options_before_subcommand(context: typer.Context) -> None:
 def given_text(what: str, text: str | None) -> str | None:
     """The value of the argument named ``what``: ``text``, or standard input if ``text`` is ``-``.
     Exits if the input is not UTF-8."""
-    from trex_paxos.runtime.files import text_of
+    from trex_paxos.runtime.system.files import text_of
 
     if text != STANDARD_INPUT:
         return text
@@ -534,7 +538,7 @@ def given_value(what: str, text: str | None, file: Path | None = None) -> str | 
     """
     from trex_paxos.core.metadata.commands import text_or_bytes
     from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
-    from trex_paxos.runtime.files import input_name, read_file
+    from trex_paxos.runtime.system.files import input_name, read_file
 
     if text is not None and file is not None:
         end(USAGE, f"Give {what} or --file, not both")
@@ -615,7 +619,7 @@ def _cannot_listen(folder: Path | None, cluster: ClusterConfig) -> str:
     Otherwise ""."""
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.listeners.source.no_stream import why_no_listener
-    from trex_paxos.runtime.credentials import Credentials as HeldCredentials
+    from trex_paxos.runtime.identity.credentials import Credentials as HeldCredentials
 
     with suppress(ConfigError):  # the command itself needs no credentials
         held = folder and HeldCredentials(folder, cluster.cluster_id_bytes)

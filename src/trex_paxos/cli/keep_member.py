@@ -17,7 +17,7 @@ from trex_paxos.cli.common import (
     reader_may_leave,
     say,
 )
-from trex_paxos.runtime.log_priority import PREFIXES, stderr_is_journal
+from trex_paxos.runtime.output.log_priority import PREFIXES, stderr_is_journal
 
 if TYPE_CHECKING:
     from trex_paxos.client import Client

@@ -7,7 +7,7 @@ from typing import Any, Final
 import typer
 from typer.core import TyperGroup
 
-from trex_paxos.runtime.help import PlainGroup, UsageError
+from trex_paxos.runtime.output.help import PlainGroup, UsageError
 
 MEANT: Final = {
     "get": ("config get",),

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from trex_paxos.cli.common import REFUSED, USAGE, end, say
-from trex_paxos.runtime.paths import exists, is_dir
+from trex_paxos.runtime.system.paths import exists, is_dir
 
 if TYPE_CHECKING:
     from trex_paxos.runtime.http.users import Password, User
@@ -24,9 +24,9 @@ def edited_users(given: Path) -> Iterator[dict[str, User]]:
     import errno
     import fcntl
 
-    from trex_paxos.runtime.durable import write_whole
-    from trex_paxos.runtime.files import SETTINGS_BYTES_MAX, is_stream
     from trex_paxos.runtime.http.users import encode_users, read_users
+    from trex_paxos.runtime.system.durable import write_whole
+    from trex_paxos.runtime.system.files import SETTINGS_BYTES_MAX, is_stream
 
     file = Path(os.path.realpath(given))
     if is_stream(given) or not is_dir(file.parent):

@@ -39,8 +39,8 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.wire.messages import Eras, Status
 from trex_paxos.runtime.aio.own_task import in_own_task, named
-from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
-from trex_paxos.runtime.opening import found_on_disk
+from trex_paxos.runtime.identity.cluster_file import ADMIN, ClusterSource, find_cluster
+from trex_paxos.runtime.identity.opening import found_on_disk
 
 if TYPE_CHECKING:
     from trex_paxos.client.crowd_waits import CrowdedStart

@@ -91,7 +91,7 @@ from trex_paxos.core.request_errors import (
 )
 from trex_paxos.core.wire.messages import Outcome
 from trex_paxos.runtime.aio.wrong_with import async_only
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 T = TypeVar("T")
 

@@ -41,7 +41,7 @@ from trex_paxos.runtime.aio.loop_thread import (
     LoopThread,
     next_while_main_runs,
 )
-from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
+from trex_paxos.runtime.identity.cluster_file import ADMIN, ClusterSource, find_cluster
 
 if TYPE_CHECKING:
     from trex_paxos.client.plans.api import BlockingPlans

@@ -10,7 +10,7 @@ from trex_paxos.client.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver, o
 from trex_paxos.client.threaded import Threaded, blocking
 from trex_paxos.core.request_errors import Unavailable, permanent
 from trex_paxos.runtime.aio.forks import why_not_here
-from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
+from trex_paxos.runtime.identity.cluster_file import ADMIN, ClusterSource, find_cluster
 
 
 class BlockingDriver(Threaded[Driver]):

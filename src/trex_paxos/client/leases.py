@@ -27,13 +27,13 @@ import anyio
 from trex_paxos.client.driver.connection_state import clock_s
 from trex_paxos.client.driver.driver import Driver
 from trex_paxos.client.driver.fleet import Fleet
+from trex_paxos.client.kept_leases import keeping
 from trex_paxos.client.lost_event import SLEPT_S, LostEvent
 from trex_paxos.core.request_errors import Fenced, TrexError
 from trex_paxos.runtime.aio.loop_thread import is_cut_by_close
 from trex_paxos.runtime.aio.own_task import error_of_block
-from trex_paxos.runtime.interpreter_lock import short_turns
-from trex_paxos.runtime.kept_leases import keeping
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.interpreter.interpreter_lock import short_turns
+from trex_paxos.runtime.output.logs import log_event
 
 LOG: Final = logging.getLogger("trex.client.leases")
 

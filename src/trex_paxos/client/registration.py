@@ -19,7 +19,7 @@ from trex_paxos.client.base import BaseClient
 from trex_paxos.client.leases import LOG, HeldLease
 from trex_paxos.client.threaded import Threaded
 from trex_paxos.core.request_errors import Fenced, NotGranted, TrexError, Unauthorized
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 Callback: TypeAlias = Callable[["Registration"], object]
 BlockingCallback: TypeAlias = Callable[["BlockingRegistration"], object]

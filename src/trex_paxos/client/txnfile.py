@@ -33,7 +33,7 @@ from trex_paxos.core.metadata.commands import (
     text_or_bytes,
 )
 from trex_paxos.core.metadata.nodes.status import status_of
-from trex_paxos.runtime.files import check_depth, check_toml, parser_error
+from trex_paxos.runtime.system.files import check_depth, check_toml, parser_error
 
 TOML_PARTS_MAX: Final = 100_000
 """Maximum number of tables, lists and dots in TOML: 16 for each comparison and operation."""

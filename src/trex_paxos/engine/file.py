@@ -17,9 +17,9 @@ from trex_paxos.core.engine.records import REPLACE_IT
 from trex_paxos.core.engine.values import EngineStorageError
 from trex_paxos.engine import file_format
 from trex_paxos.engine.lock_file import LockFile, advice_for, other_owner, shortened_error
-from trex_paxos.runtime.durable import write_whole
-from trex_paxos.runtime.paths import exists
-from trex_paxos.runtime.portable import sync_data
+from trex_paxos.runtime.system.durable import write_whole
+from trex_paxos.runtime.system.paths import exists
+from trex_paxos.runtime.system.portable import sync_data
 
 GROWTH_BYTES: Final = 128 << 10
 """The file grows by this many zeros at a time. A write over them changes no metadata of the file

@@ -36,7 +36,7 @@ from zlib import crc32
 import msgspec
 
 from trex_paxos.core.engine.records import REPLACE_IT
-from trex_paxos.runtime.durable import has_zero_sector
+from trex_paxos.runtime.system.durable import has_zero_sector
 
 MAGIC: Final = b"TxRecs"
 VERSION: Final = 1

@@ -22,7 +22,7 @@ from trex_paxos.core.engine.records import REPLACE_IT
 from trex_paxos.core.engine.values import EngineStorageError
 from trex_paxos.engine.storage import ShortenedError
 from trex_paxos.runtime.aio.forks import keep_from_children, why_not_here
-from trex_paxos.runtime.paths import exists
+from trex_paxos.runtime.system.paths import exists
 
 IN_USE: Final = (
     "Only one engine can use a storage at a time. Stop the other engine, or close its storage"

@@ -13,7 +13,7 @@ import anyio
 
 from trex_paxos.core.machine import message_of
 from trex_paxos.engine.logs import LOG
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 QUEUED_MAX: Final = 256
 """Maximum number of messages that wait for one voter. Beyond it, the oldest are dropped."""

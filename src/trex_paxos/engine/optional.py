@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 from trex_paxos.engine.logs import LOG
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 
 def optional_method(owner: object, name: str, *parameters: str) -> Callable[..., Any] | None:

@@ -28,7 +28,7 @@ from trex_paxos.core.snapshot import SnapshotError, decode_snapshot
 from trex_paxos.core.wire.messages import Compared
 from trex_paxos.engine.logs import LOG
 from trex_paxos.engine.storage import EngineStorage, ShortenedError, require_blocking
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 
 class _Disk(NamedTuple):

@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.x509.oid import NameOID
 
-from trex_paxos.runtime.tls_context import new_context
+from trex_paxos.runtime.identity.tls_context import new_context
 
 KEY_BYTES_MIN: Final = 32
 """Anyone who connects sees the public key, and could guess a short key offline."""

@@ -42,8 +42,8 @@ from trex_paxos.engine.storage import EngineStorage, require_blocking, write_to
 from trex_paxos.runtime.aio.callbacks import allow_anyio_in_callback
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.aio.thread_pool import Workers, tell
-from trex_paxos.runtime.failures import raised_again
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.interpreter.failures import raised_again
+from trex_paxos.runtime.output.logs import log_event
 
 LAST_WRITE_S: Final = 30.0
 """How long a closing voter waits for the storage's current call and its last snapshot."""
@@ -163,7 +163,7 @@ class _Runner:
             self._input(self._engine.give_up, request)
             raise
         finally:
-            del answer  # see runtime/failures.py
+            del answer  # see runtime/interpreter/failures.py
         return result
 
     def receive(self, data: bytes) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from trex_paxos.core.cluster import address_mark
 from trex_paxos.core.wire.crypto import Signer
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.voters.archive.answers import Archive
 from trex_paxos.voters.archive.server import ArchiveServer
 from trex_paxos.voters.config import ArchiveSetup

@@ -22,7 +22,7 @@ from trex_paxos.runtime.aio.loop_thread import (
     Closable,
     LoopThread,
 )
-from trex_paxos.runtime.cluster_file import ADMIN
+from trex_paxos.runtime.identity.cluster_file import ADMIN
 from trex_paxos.testing.cluster import (
     DEADLINE_S,
     InProcessCluster,

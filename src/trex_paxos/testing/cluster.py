@@ -45,7 +45,7 @@ from trex_paxos.core.paxos.state import Follower, Leader, Polling, Propose, Tick
 from trex_paxos.core.request_errors import NoQuorum, Rejected
 from trex_paxos.core.wire.messages import Kind, Value, encode_value
 from trex_paxos.runtime.aio.own_task import in_own_task
-from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
+from trex_paxos.runtime.identity.cluster_file import ADMIN, read_cluster
 from trex_paxos.testing.archive import ArchiveTask
 from trex_paxos.testing.certificates import make_timeless_authority
 from trex_paxos.testing.group import VoterGroup

@@ -22,7 +22,7 @@ from trex_paxos.core.stream.roster import FORGET_MS_MIN
 from trex_paxos.listeners.source import lone_report
 from trex_paxos.listeners.store import stalls
 from trex_paxos.listeners.store.database import Store
-from trex_paxos.runtime.cluster_file import find_cluster
+from trex_paxos.runtime.identity.cluster_file import find_cluster
 
 __all__ = ["port"]
 

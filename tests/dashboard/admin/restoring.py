@@ -9,7 +9,7 @@ from tests.voters.here import SOON_S
 from trex_paxos.core.metadata.calls import joined_state, split_state
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.seed import decode_seed
-from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.runtime.identity.cluster_file import read_cluster
 from trex_paxos.voters.config import voter_paths
 from trex_paxos.voters.recovery.salvage import salvage
 

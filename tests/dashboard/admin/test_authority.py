@@ -36,8 +36,8 @@ from trex_paxos.core.credentials import (
     parse_keys,
 )
 from trex_paxos.core.monitoring.certificates import lifetime_days
-from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.runtime.credentials import Credentials, other_end
+from trex_paxos.runtime.identity.cluster_file import read_cluster
+from trex_paxos.runtime.identity.credentials import Credentials, other_end
 
 CLUSTER = parse_cluster(cluster_file("own", ["127.0.0.1"] * 3, range(7100, 7111)))
 ID = CLUSTER.cluster_id_bytes

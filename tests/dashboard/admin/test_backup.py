@@ -24,7 +24,7 @@ from trex_paxos.core.wire.frames import (
     frame,
 )
 from trex_paxos.core.wire.messages import Genesis, SnapshotChunk
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 
 pytestmark = pytest.mark.anyio
 SLOT = 7

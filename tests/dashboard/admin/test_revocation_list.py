@@ -29,8 +29,8 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.health.gather import revoked
 from trex_paxos.health.gather.replies import evidence_of
 from trex_paxos.health.judge import certificates
-from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.cluster_file import read_cluster
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Rejected, do
 from trex_paxos.voters.server import status

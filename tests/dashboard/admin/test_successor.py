@@ -26,8 +26,8 @@ from trex_paxos.core.seed import LIFE_SLOTS, SeedTail, encode_seed
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import encode_snapshot
 from trex_paxos.core.wire.messages import Era, Eras, Genesis, Seat
-from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.runtime.credentials import etcd_hosts
+from trex_paxos.runtime.identity.cluster_file import read_cluster
+from trex_paxos.runtime.identity.credentials import etcd_hosts
 from trex_paxos.voters import ConfigError, Unauthorized, open_voter_blocking
 from trex_paxos.voters.recovery.restore import read_life
 

@@ -12,7 +12,7 @@ from trex_paxos.admin.cluster_init import init_cluster
 from trex_paxos.cli import __main__ as cli
 from trex_paxos.cli.commands import certs
 from trex_paxos.core.credentials import CERTIFICATE_FILE, FOLDER
-from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.runtime.identity.cluster_file import read_cluster
 
 
 @pytest.fixture

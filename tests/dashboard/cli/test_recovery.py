@@ -23,7 +23,7 @@ from trex_paxos.core.snapshot import encode_snapshot
 from trex_paxos.core.wire.messages import Ballot, Genesis, Kind, Value, encode_value
 from trex_paxos.listeners.replica import STORE_FILE
 from trex_paxos.listeners.store.database import Store
-from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.runtime.identity.cluster_file import read_cluster
 from trex_paxos.voters.recovery.restore import first_life
 
 GENESIS = Genesis((1, 2, 3, 4, 5), (11, 12, 13, 14, 15))

@@ -32,7 +32,7 @@ trex()
 NEVER = {
     "pydantic", "duckdb", "textual", "uvloop", "yaml", "starlette", "prometheus_client",
     "trex_paxos.core.paxos", "trex_paxos.voters.server", "trex_paxos.listeners",
-    "trex_paxos.admin", "trex_paxos.runtime.process",
+    "trex_paxos.admin", "trex_paxos.runtime.processes.process",
 }  # fmt: skip
 
 

@@ -11,7 +11,7 @@ from tests.command import Ran
 from tests.credentials import folder
 from tests.dashboard.clusters import fake, portal  # noqa: F401 - fixtures
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.runtime.cluster_file import reading_credentials
+from trex_paxos.runtime.identity.cluster_file import reading_credentials
 
 # ruff: noqa: F811 - the fixtures
 DOCTOR = ("doctor", "--seconds", "1.2")

@@ -13,8 +13,8 @@ from trex_paxos.agent.render.options import RenderError
 from trex_paxos.cli.importers import conftool, machine_events
 from trex_paxos.cli.importers.common import ImportRefusedError
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.http.credentials import Tokens
+from trex_paxos.runtime.identity.cluster_file import read_cluster
 
 ADVICE = "it is not UTF-8 text. Save it as UTF-8 (PowerShell 5's `>` writes UTF-16)"
 VALUE = "café\nau lait"

@@ -27,7 +27,7 @@ from trex_paxos.health.evidence.evidence import Reply
 from trex_paxos.health.gather.replies import reply_of
 from trex_paxos.health.show import doctor
 from trex_paxos.health.show.status_report import status_json, status_words
-from trex_paxos.runtime.credentials import tls_trouble
+from trex_paxos.runtime.identity.credentials import tls_trouble
 
 DAY_MS = 86_400_000
 ERAS = Eras(Era(0, 1, 0, tuple(Seat(voter, voter, b"old") for voter in VOTERS)))

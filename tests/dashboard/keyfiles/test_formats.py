@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from trex_paxos.cli.keyfiles import consul_etcd, formats
 from trex_paxos.cli.keyfiles.formats import FileFaultError
 from trex_paxos.core.metadata.commands import text_or_bytes
-from trex_paxos.runtime.files import text_of
+from trex_paxos.runtime.system.files import text_of
 
 EXPORTS = Path(__file__).parents[1] / "exports"
 """What ``etcdctl get --prefix "" -w json`` wrote; its version is in the name of the file."""

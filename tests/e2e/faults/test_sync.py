@@ -27,7 +27,7 @@ from trex_paxos.core.wire.frames import (
     unframe,
 )
 from trex_paxos.core.wire.messages import Accepted, Ballot, Prepare, Promise, SealTold
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 
 GUARD_BYTES = 4
 """Before and after the entry in a journal frame: see the format in ``voters.storage.journal``."""

@@ -12,7 +12,7 @@ import sys
 import anyio
 
 from trex_paxos import connect, open_listener
-from trex_paxos.runtime.logs import event_of, fields_of
+from trex_paxos.runtime.output.logs import event_of, fields_of
 
 TTL_MS = 5000
 

@@ -22,9 +22,9 @@ from trex_paxos.core.wire.frames import Identity
 from trex_paxos.core.wire.messages import Follow
 from trex_paxos.listeners import ListenerOptions
 from trex_paxos.listeners.source import forwarding
-from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.logs import event_of, fields_of
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.fanout import AskedOtherError, open_feed
+from trex_paxos.runtime.output.logs import event_of, fields_of
 from trex_paxos.voters.archive.stream_relay import FOLLOWERS_MAX
 
 pytestmark = pytest.mark.anyio

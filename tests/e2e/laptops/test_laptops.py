@@ -142,7 +142,7 @@ anyio.run(main)
 def test_macos_reads_a_pipe_twice_and_refuses_to_wrap_a_command(place):
     program = """
 from pathlib import Path
-from trex_paxos.runtime.files import rereadable
+from trex_paxos.runtime.system.files import rereadable
 with rereadable(Path("-")) as copy:
     print(copy.read_text(), copy.read_text(), oct(copy.stat().st_mode))
 print(copy.exists())

@@ -13,7 +13,7 @@ from trex_paxos.client.driver.connection import ask_voter
 from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.wire.messages import StatusRequest
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.voters.config import voter_paths
 from trex_paxos.voters.recovery.restore import format_files
 

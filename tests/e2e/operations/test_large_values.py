@@ -20,7 +20,7 @@ from trex_paxos.listeners.source.loss import drop_share
 from trex_paxos.listeners.source.receiver import Source
 from trex_paxos.listeners.source.upstream import Upstream, UpstreamChoice
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 DEADLINE_S = 90

@@ -16,7 +16,7 @@ from trex_paxos.cli import key_steps
 from trex_paxos.core.access import Grant
 from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 
 PATIENT = ("--deadline", str(DEADLINE_S))
 

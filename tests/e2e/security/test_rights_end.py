@@ -29,8 +29,8 @@ from tests.runtime.test_authorities import as_mounted
 from tests.waiting import until
 from trex_paxos.cli.__main__ import app
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.users import read_users
+from trex_paxos.runtime.identity.credentials import Credentials
 
 pytestmark = pytest.mark.e2e
 TABLE = """

@@ -34,8 +34,8 @@ from trex_paxos.core.wire.crypto import PeerOpener, Sealer, Signer, StreamOpener
 from trex_paxos.core.wire.frames import Channel, FrameError, Identity, frame
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, Kind, SealTold, Submit
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.credentials import Credentials as ListenerCredentials
+from trex_paxos.runtime.identity.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials as ListenerCredentials
 
 pytestmark = pytest.mark.anyio
 SOON_S = 90

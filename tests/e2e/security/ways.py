@@ -27,7 +27,7 @@ from trex_paxos.core.metadata.commands import ClaimPut
 from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.core.wire.frames import Channel, Framer, Identity
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.voters import do, when
 
 PATIENT_S = 60

@@ -16,7 +16,7 @@ from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.source.receiver import Sockets
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 
 pytestmark = pytest.mark.e2e
 DEADLINE_S = 60

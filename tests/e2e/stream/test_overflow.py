@@ -22,7 +22,7 @@ from trex_paxos.core.wire.messages import Follow
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.source import unicast, upstream
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.fanout import open_feed
 from trex_paxos.voters.archive.stream_relay import FOLLOWERS_MAX, TOOLS_MAX
 

@@ -14,8 +14,8 @@ from tests.etcd.wire.served import PREFACE, Raw, connected, raw, staged, until
 from tests.listeners.backbone import make_cluster
 from trex_paxos.etcd.wire import port
 from trex_paxos.etcd.wire.messages import RangeResponse
-from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.runtime.http.credentials import Tls
+from trex_paxos.runtime.identity.credentials import Credentials, other_end
 
 
 @pytest.fixture(params=[False, True], ids=["asyncio", "uvloop"])

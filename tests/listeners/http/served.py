@@ -19,9 +19,9 @@ from trex_paxos.core.metadata.commands import LevelRaise
 from trex_paxos.listeners import Listener, ListenerOptions, open_listener
 from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http import service
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import listening
 from trex_paxos.runtime.http.credentials import Tls, Tokens
+from trex_paxos.runtime.identity.credentials import Credentials
 
 __all__ = ["backbone"]
 DEADLINE_S = 60

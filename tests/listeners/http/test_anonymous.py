@@ -20,9 +20,9 @@ from trex_paxos.listeners.children.etcd_launcher import EtcdSetup
 from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.children.ports import PortOptions, Ports
 from trex_paxos.listeners.http import service
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import Callers, HttpOptions, Site
 from trex_paxos.runtime.http.credentials import Tls, Tokens
+from trex_paxos.runtime.identity.credentials import Credentials
 
 pytestmark = pytest.mark.anyio
 PUBLIC = (

@@ -42,10 +42,10 @@ from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.children import launcher
 from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http import events, service
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http import auth, binding, connection, guard, server
 from trex_paxos.runtime.http.binding import HttpOptions, Site
 from trex_paxos.runtime.http.credentials import Tls, Tokens
+from trex_paxos.runtime.identity.credentials import Credentials
 
 pytestmark = pytest.mark.anyio
 DEADLINE_S = 60

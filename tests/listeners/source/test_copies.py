@@ -27,7 +27,7 @@ from trex_paxos.listeners import ListenerOptions, open_listener
 from trex_paxos.listeners.source.catchup import CatchupClient
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.voter_set import Voters, in_files
-from trex_paxos.runtime.logs import event_of
+from trex_paxos.runtime.output.logs import event_of
 
 DEADLINE_S = 90
 HELPER = VOTER_ID_MAX + 1

@@ -28,7 +28,7 @@ from trex_paxos.core.wire.messages import VOTER_ID_MAX
 from trex_paxos.listeners import DeadlineError, SlotChanges
 from trex_paxos.listeners.source.catchup import CatchupError
 from trex_paxos.listeners.source.detours import Detours
-from trex_paxos.runtime.logs import event_of
+from trex_paxos.runtime.output.logs import event_of
 
 
 class Pruned(Changing):

@@ -321,7 +321,7 @@ async def test_a_reader_and_a_revoked_certificate_are_turned_away_on_both_sides(
     async with relaying(backbone, trust, counters, revoked=lambda: frozenset(lost)) as relay:
         client = client_of(backbone, relay)
         assert isinstance(await client.entries(HELPER, 1), CatchupEntries)
-        from trex_paxos.runtime.credentials import Credentials
+        from trex_paxos.runtime.identity.credentials import Credentials
 
         eyes = Credentials(reader, backbone.cluster.cluster_id_bytes)
         looker = client_of(backbone, relay, papers=eyes)

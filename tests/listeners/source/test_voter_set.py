@@ -44,7 +44,7 @@ from trex_paxos.listeners import ListenerOptions, open_listener
 from trex_paxos.listeners.source.receiver import Source
 from trex_paxos.listeners.source.voter_set import Voters, in_files
 from trex_paxos.listeners.store.database import Store
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.voters.server.replica import Replica
 
 DEADLINE_S = 90

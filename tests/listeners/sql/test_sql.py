@@ -44,8 +44,8 @@ from trex_paxos.listeners.sql.unix_socket import (
     serve_sql,
 )
 from trex_paxos.listeners.store.database import Store
-from trex_paxos.runtime.logs import event_of
 from trex_paxos.runtime.net import unix
+from trex_paxos.runtime.output.logs import event_of
 from trex_paxos.version import VERSION
 
 ENDLESS = "SELECT sum(range) FROM range(100_000_000_000_000_000)"

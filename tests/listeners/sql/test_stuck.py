@@ -23,7 +23,7 @@ from trex_paxos.listeners.sql import queries as module
 from trex_paxos.listeners.sql.queries import Queries, QueryResult, SqlBusyError
 from trex_paxos.listeners.sql.unix_socket import RowsReply, _encoder
 from trex_paxos.runtime.http.errors import RefusedError
-from trex_paxos.runtime.logs import event_of
+from trex_paxos.runtime.output.logs import event_of
 
 pytestmark = pytest.mark.anyio
 NAP_S = 90

@@ -22,7 +22,7 @@ from trex_paxos.listeners.store import writer as store_writer
 from trex_paxos.listeners.store.database import Store
 from trex_paxos.listeners.store.file import FORMAT_MAX, StoreError
 from trex_paxos.listeners.store.load import Stored
-from trex_paxos.runtime.logs import event_of
+from trex_paxos.runtime.output.logs import event_of
 
 open_store = partial(Store.open, cluster_id=CLUSTER_ID, name="one", replaces_damaged=True)
 FILE, LOG = "store.duckdb", "store.duckdb.wal"

@@ -75,7 +75,7 @@ MUTANTS = (
     one(
         "namesake-in-a-fork-keeps-the-lease",
         "a forked child keeps none of its parent's leases",
-        "src/trex_paxos/runtime/kept_leases.py",
+        "src/trex_paxos/client/kept_leases.py",
         "    leases = _by_process.get(os.getpid())\n",
         "    leases = next(iter(_by_process.values()), None)\n",
         "runtime/test_kept_leases.py::test_a_forked_child_keeps_only_its_own",

@@ -3,7 +3,7 @@
 
 from tests.mutants.tree import one
 
-CREDENTIALS = "src/trex_paxos/runtime/credentials.py"
+CREDENTIALS = "src/trex_paxos/runtime/identity/credentials.py"
 WRITES = "trex_core/access/writes.py"
 REPLICA = "voters/server/replica.py"
 SYSTEM = "doors/test_system_authorities.py::test_"

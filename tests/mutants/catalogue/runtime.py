@@ -12,7 +12,7 @@ ACCEPTOR = "src/trex_paxos/runtime/net/acceptor.py"
 CATCHUP_CLIENT = "src/trex_paxos/runtime/net/catchup_client.py"
 CATCHUP_SERVER = "src/trex_paxos/runtime/net/catchup_server.py"
 FANOUT = "src/trex_paxos/runtime/net/fanout.py"
-PORTABLE = "src/trex_paxos/runtime/portable.py"
+PORTABLE = "src/trex_paxos/runtime/system/portable.py"
 RESOLVER = "src/trex_paxos/runtime/net/resolver.py"
 UNIX = "src/trex_paxos/runtime/net/unix.py"
 
@@ -25,7 +25,7 @@ MUTANTS = (
     one(
         "paths-take-an-error-for-a-missing-file",
         "stored data that cannot be examined does not look missing",
-        "src/trex_paxos/runtime/paths.py",
+        "src/trex_paxos/runtime/system/paths.py",
         "    except FileNotFoundError, NotADirectoryError:\n",
         "    except OSError:\n",
         "runtime/test_paths.py::test_an_error_is_not_taken_for_a_missing_file",

@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-_OLDER = "runtime/older_pythons.py"
+_OLDER = "runtime/interpreter/older_pythons.py"
 _RULE = "what a service has stored opens, and means the same"
 _OPENS = "test_older_pythons.py::test_a_snapshot_opens_and_its_code_is_unchanged"
 _REPLAY = "test_older_pythons.py::test_a_replay_finds_no_edit"
@@ -28,7 +28,7 @@ MUTANTS = tuple(
         ),
         (
             "kept-calls-count-as-edited",
-            "runtime/code_fingerprint.py",
+            "runtime/interpreter/code_fingerprint.py",
             "in_this_python(code, self._cls)",
             "code",
             _REPLAY,

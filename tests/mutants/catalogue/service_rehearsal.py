@@ -7,7 +7,7 @@ _EDITS = "service/test_edits.py::"
 _NAMED = _EDITS + "test_each_edit_is_named"
 _CANNOT_TELL = _EDITS + "test_without_a_source_or_fingerprints_the_rehearsal_cannot_tell"
 _TRUE = "the rehearsal never says unchanged of something changed"
-_FINGERPRINT = "src/trex_paxos/runtime/code_fingerprint.py"
+_FINGERPRINT = "src/trex_paxos/runtime/interpreter/code_fingerprint.py"
 _REHEARSAL = "add_ons/service/cli/rehearsal.py"
 
 MUTANTS = (

@@ -107,7 +107,7 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("authority-by-name", "only one with the same key stands in for an authority", CHAINS, " and first.public_key() == second.public_key()", "", OPEN),
     ("authority-limited", "new limits of a renewed authority are not passed over", CHAINS, "if all(each in old.extensions for each in limits):", "if True:", OPEN),
     ("resumed-unknown", "a resumed session without a known chain is refused", CHAINS, "    if not chain:\n        return 0\n", "    if not chain:\n        return math.inf\n", IN_USE + "a_resumed_session_whose_chain_is_forgotten_is_refused"),
-    ("resumed-forgotten", "a resumed session has the chain of its first handshake", "src/trex_paxos/runtime/tls_chains.py", "verified_chain(session) or earlier", "verified_chain(session)", OPEN),
+    ("resumed-forgotten", "a resumed session has the chain of its first handshake", "src/trex_paxos/runtime/identity/tls_chains.py", "verified_chain(session) or earlier", "verified_chain(session)", OPEN),
     ("authority-skipped", "no authority of a bundle is skipped", AUTHORITIES, "if _REMAINS.search(", "if False and _REMAINS.search(", BUNDLE),
     ("mounted-singly", "a file that was replaced behind its mount is refused", CURRENT, "status.st_nlink == 0 and", "False and", IN_USE + "a_file_that_is_mounted_singly_and_was_replaced_is_not_believed"),
     ("token-exposed", "the file of tokens stays secret", CREDENTIALS, "if why := why_exposed(", "if why := False and why_exposed(", IN_USE + "tokens_that_would_be_refused_at_the_start_admit_nobody"),

@@ -18,8 +18,8 @@ from tests.writes.random_requests import ask
 from tests.writes.served import PATIENT_S, Caller, answers_withheld, holding, issued, serving
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.calls import BucketStep, encode_request
-from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.cluster_file import read_cluster
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.service import bucket_of, command, query
 from trex_paxos.service.listener import http_calls as calls
 from trex_paxos.service.shards.buckets import founded

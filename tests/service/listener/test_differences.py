@@ -13,7 +13,7 @@ from trex_paxos.core.monitoring.vitals import checks
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS
 from trex_paxos.listeners import NotReadyError, differences, open_replica, open_replica_blocking
-from trex_paxos.runtime.logs import event_of
+from trex_paxos.runtime.output.logs import event_of
 from trex_paxos.service import command, query
 
 

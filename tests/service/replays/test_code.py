@@ -5,7 +5,7 @@ import types
 
 import pytest
 
-from trex_paxos.runtime.code_fingerprint import CodeHistory, changed_parts, code_of
+from trex_paxos.runtime.interpreter.code_fingerprint import CodeHistory, changed_parts, code_of
 
 FILES = {
     "mall/__init__.py": "",

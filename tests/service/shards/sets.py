@@ -13,7 +13,7 @@ from tests.waiting import until_async
 from trex_paxos import connect_service
 from trex_paxos.client.driver.driver import contact_of
 from trex_paxos.core.machine import SERVICE_PREFIX
-from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.runtime.identity.cluster_file import read_cluster
 from trex_paxos.service.shards.groups import ShardGroup, find_groups, open_groups
 from trex_paxos.service.shards.mover import BucketProgress, Mover
 from trex_paxos.testing import InProcessCluster, open_cluster

@@ -24,7 +24,7 @@ from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, Unauthorized, Unavailable
 from trex_paxos.core.wire.messages import Outcome
-from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.runtime.identity.cluster_file import read_cluster
 from trex_paxos.service import command, proxies
 from trex_paxos.service.proxies import resolve_call
 from trex_paxos.service.shards import router

@@ -21,7 +21,7 @@ from tests.service.tools.test_shards import (  # noqa: F401 - fixtures
 from trex_paxos.admin.authority import read_authority
 from trex_paxos.cli.commands import snapshots
 from trex_paxos.core.access import Grant
-from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.runtime.identity.cluster_file import read_cluster
 from trex_paxos.service.cli.backups import SETS_MAX
 from trex_paxos.testing import open_cluster_blocking
 

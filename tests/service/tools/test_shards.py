@@ -18,7 +18,7 @@ from trex_paxos.admin.authority import read_authority
 from trex_paxos.cli import __main__ as cli
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.calls import BucketStep, encode_request
-from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.runtime.identity.cluster_file import read_cluster
 from trex_paxos.service import bucket_of, command, query
 from trex_paxos.service.cli.shard_views import ProgressLine
 from trex_paxos.service.shards.groups import find_groups, open_groups

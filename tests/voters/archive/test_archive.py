@@ -68,7 +68,7 @@ from trex_paxos.core.wire.messages import (
     SnapshotOffer,
     SnapshotRequest,
 )
-from trex_paxos.runtime.credentials import other_end
+from trex_paxos.runtime.identity.credentials import other_end
 from trex_paxos.voters.archive import answers as answers_module
 from trex_paxos.voters.archive import server as server_module
 from trex_paxos.voters.archive.answers import Archive

@@ -17,7 +17,7 @@ from trex_paxos.client.holding import plain
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import LeaseGrant, Txn
 from trex_paxos.core.metadata.plans import failure_key
-from trex_paxos.runtime.logs import event_of
+from trex_paxos.runtime.output.logs import event_of
 from trex_paxos.voters import (
     Fenced,
     NoQuorum,

@@ -16,7 +16,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from trex_paxos.client import Rejected
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.runtime.logs import event_of, fields_of
+from trex_paxos.runtime.output.logs import event_of, fields_of
 from trex_paxos.voters import connect
 
 pytestmark = pytest.mark.anyio

@@ -11,7 +11,7 @@ from tests.credentials import papers
 from tests.listeners.backbone import make_cluster
 from tests.voters.here import SOON_S
 from trex_paxos.core.wire.frames import Channel
-from trex_paxos.runtime.credentials import other_end
+from trex_paxos.runtime.identity.credentials import other_end
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.voters.net import links
 from trex_paxos.voters.net.frame_server import FrameConnection, FrameServer

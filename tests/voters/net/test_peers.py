@@ -55,10 +55,10 @@ from trex_paxos.core.wire.messages import (
     Tip,
     VoterDigest,
 )
-from trex_paxos.runtime.logs import event_of
 from trex_paxos.runtime.net import keepalive
 from trex_paxos.runtime.net.fanout import Detail
 from trex_paxos.runtime.net.sockets import AddressError
+from trex_paxos.runtime.output.logs import event_of
 from trex_paxos.voters import StartError
 from trex_paxos.voters.net import archive_channel, frame_server, multicast
 from trex_paxos.voters.net import links as tls_links

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from trex_paxos.runtime.portable import IS_LINUX
+from trex_paxos.runtime.system.portable import IS_LINUX
 from trex_paxos.voters.net.links import PeerLink
 
 

@@ -11,8 +11,8 @@ from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Config, DiskRoom, first_state
 from trex_paxos.core.wire.messages import Genesis
-from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.logs import event_of, fields_of
+from trex_paxos.runtime.identity.credentials import Credentials
+from trex_paxos.runtime.output.logs import event_of, fields_of
 from trex_paxos.voters.server.checks import CredentialCheck, DiskCheck, RevocationCheck, SeatCheck
 
 STATE = first_state(bytes(16))

@@ -23,7 +23,7 @@ from trex_paxos.core.monitoring.vitals import checks
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS, Divergence, ListenerReport
 from trex_paxos.health.judge import replicas
-from trex_paxos.runtime.logs import event_of, fields_of
+from trex_paxos.runtime.output.logs import event_of, fields_of
 from trex_paxos.service import command
 from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.machine import ServiceMachine

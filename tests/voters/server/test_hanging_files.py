@@ -16,7 +16,7 @@ from tests.voters.storage.test_results import INCARNATION, chain, known
 from trex_paxos.core.access import revoked_serials
 from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import Refusal, RevokeRequest, SnapshotChunk, SnapshotOffer
-from trex_paxos.runtime import durable
+from trex_paxos.runtime.system import durable
 from trex_paxos.voters.net.catchup import VoterCatchup
 from trex_paxos.voters.server import checks
 from trex_paxos.voters.server.admin import revocations

@@ -19,7 +19,7 @@ from tests.waiting import until_async
 from trex_paxos.core.paxos.algorithm import step
 from trex_paxos.core.paxos.state import Ended, Tick
 from trex_paxos.core.wire.frames import Channel, Identity
-from trex_paxos.runtime.portable import IS_LINUX
+from trex_paxos.runtime.system.portable import IS_LINUX
 from trex_paxos.voters.net.detail_filter import drop_most_details
 from trex_paxos.voters.server.loop.rest import Rest, counting_ticks
 from trex_paxos.voters.server.loop.scheduler import TurnScheduler

@@ -22,7 +22,7 @@ from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.snapshot import decode_snapshot
 from trex_paxos.core.wire.messages import Kind, Query, Submit
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.service import command
 from trex_paxos.voters import NoQuorum, Rejected, Unavailable
 from trex_paxos.voters.config import StartError

@@ -11,7 +11,7 @@ from trex_paxos.core.wire.frames import decode_peer, encode_body
 from trex_paxos.core.wire.messages import Ballot, HeartbeatAck
 from trex_paxos.health.gather.replies import evidence_of
 from trex_paxos.health.judge.rules import apply_rules
-from trex_paxos.runtime.logs import event_of, fields_of
+from trex_paxos.runtime.output.logs import event_of, fields_of
 from trex_paxos.voters.server.loop import sickness
 
 TIMING = {"election_ticks_min": 500, "election_ticks_max": 510}

@@ -89,7 +89,7 @@ from trex_paxos.core.wire.messages import (
     encode_value,
     value_kind,
 )
-from trex_paxos.runtime.logs import event_of, fields_of
+from trex_paxos.runtime.output.logs import event_of, fields_of
 from trex_paxos.voters import JournalError, StartError, VoterFailedError
 from trex_paxos.voters.net.clients import CONNECTIONS_MAX, ClientConnection
 from trex_paxos.voters.net.frame_server import IDLE_S_MIN

@@ -40,7 +40,7 @@ from trex_paxos.core.paxos.state import (
 from trex_paxos.core.wire.frames import HEADER_BYTES, Identity
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, Genesis
 from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor
-from trex_paxos.runtime.durable import SECTOR_BYTES
+from trex_paxos.runtime.system.durable import SECTOR_BYTES
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.journal import (
     BATCH_BYTES,

@@ -37,7 +37,7 @@ from trex_paxos.core.paxos.state import State, first_state
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import SnapshotError, decode_snapshot, encode_snapshot
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.runtime.durable import SECTOR_BYTES
+from trex_paxos.runtime.system.durable import SECTOR_BYTES
 from trex_paxos.voters.storage.journal import Journal, verify
 from trex_paxos.voters.storage.segments import JournalError, segment_name
 from trex_paxos.voters.storage.snapshots import Snapshots, snapshot_name

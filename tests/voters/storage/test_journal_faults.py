@@ -29,8 +29,8 @@ from tests.voters.storage.journals import (
 )
 from trex_paxos.core.paxos.state import AcceptRecord, PromiseRecord, Record, State, first_state
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot
-from trex_paxos.runtime import durable, portable
-from trex_paxos.runtime.durable import SECTOR_BYTES
+from trex_paxos.runtime.system import durable, portable
+from trex_paxos.runtime.system.durable import SECTOR_BYTES
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.journal import Journal, JournalFailedError, format_journal, verify
 from trex_paxos.voters.storage.segments import (

@@ -13,7 +13,7 @@ from tests.voters.storage.journals import GENESIS, pieces
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import SnapshotError, encode_snapshot
 from trex_paxos.core.wire.messages import SnapshotOffer
-from trex_paxos.runtime import durable
+from trex_paxos.runtime.system import durable
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.snapshots import Snapshots, snapshot_name, snapshot_slots
 

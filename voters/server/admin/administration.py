@@ -7,7 +7,7 @@ import asyncio
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.paxos.state import Config, Event, State
 from trex_paxos.core.stream.roster import Roster
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.admin.handover import HandOvers

@@ -29,7 +29,7 @@ from trex_paxos.core.paxos.state import FixedRecord, State, contiguous
 from trex_paxos.core.replica import name_of
 from trex_paxos.core.sessions import Delivered
 from trex_paxos.core.wire.messages import Kind, OutcomeStatus
-from trex_paxos.runtime.code_fingerprint import CodeHistory, parts_in_words
+from trex_paxos.runtime.interpreter.code_fingerprint import CodeHistory, parts_in_words
 from trex_paxos.voters.config import CommandsEditedError, ResultsDifferError
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.server.replica import Replica

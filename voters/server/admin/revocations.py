@@ -20,7 +20,7 @@ from trex_paxos.core.access.pruning import SERIALS_IN_FILE_MAX
 from trex_paxos.core.access.writes import SERIAL
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
-from trex_paxos.runtime.durable import write_whole
+from trex_paxos.runtime.system.durable import write_whole
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.segments import JournalError
 

@@ -14,7 +14,7 @@ from trex_paxos.core.paxos.state import Config, State
 from trex_paxos.core.replica import name_of
 from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS, ChainReport, decode_value
-from trex_paxos.runtime.logs import command_id
+from trex_paxos.runtime.output.logs import command_id
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.server.admin.divergence import DivergenceWatch
 from trex_paxos.voters.server.admin.replay_check import ReplayCheck

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from trex_paxos.core.monitoring.vitals import encode_vitals
 from trex_paxos.core.paxos.state import Event, State
 from trex_paxos.core.stream.roster import Roster
-from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.portable import clock_ms
+from trex_paxos.runtime.identity.credentials import Credentials
+from trex_paxos.runtime.system.portable import clock_ms
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.clients import ClientServer
 from trex_paxos.voters.net.peers import Transport

@@ -21,7 +21,7 @@ from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.sessions import Delivered
 from trex_paxos.core.wire.messages import WINDOW_BYTES_MAX, WINDOW_SLOTS_MAX, decode_values
 from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor
-from trex_paxos.runtime.collector import collector_paused
+from trex_paxos.runtime.interpreter.collector import collector_paused
 from trex_paxos.voters.server.replica import Replica
 
 SLICE_S: Final = 0.015

@@ -13,7 +13,7 @@ from typing import Final
 
 from trex_paxos.core.addresses import is_ipv6, split_port
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.runtime.portable import IS_LINUX
+from trex_paxos.runtime.system.portable import IS_LINUX
 
 IP_FREEBIND: Final = 15
 BACKLOG: Final = 1024

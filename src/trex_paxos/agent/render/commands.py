@@ -19,7 +19,7 @@ from typing import Final, Literal
 import anyio
 
 from trex_paxos.agent.render.options import FileOptions, RenderError
-from trex_paxos.runtime.shell import kill_session, start_shell
+from trex_paxos.runtime.processes.shell import kill_session, start_shell
 
 POLL_S: Final = 0.01
 LAST_CHANCE_S: Final = 0.5

@@ -20,7 +20,7 @@ from trex_paxos.agent.render.parsing import NUMBERS, PARSERS, uses_parsers
 from trex_paxos.agent.render.sandbox import Sandbox
 from trex_paxos.agent.render.skipping import LIST_CHANGES, skip_in_loops, skipping_filters
 from trex_paxos.agent.render.words import FILTERS, UnsafeText
-from trex_paxos.runtime.files import read_file, text_of
+from trex_paxos.runtime.system.files import read_file, text_of
 
 TEMPLATE_BYTES_MAX: Final = 4 << 20
 NAMES: Final = ("members", "serving", "rings", "config", "keys", "var")

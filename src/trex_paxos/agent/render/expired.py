@@ -12,9 +12,9 @@ from typing import Final, NamedTuple
 
 from trex_paxos.agent.render.empty_rings import Rings
 from trex_paxos.agent.render.template import Facts
+from trex_paxos.client.deliveries import Reset, SlotChanges
 from trex_paxos.core.metadata.commands import Lease, Member
 from trex_paxos.core.metadata.rings.specs import RingSpecs, ring_name_of
-from trex_paxos.runtime.deliveries import Reset, SlotChanges
 
 RECENT_MS_MAX: Final = 60_000
 

@@ -23,8 +23,8 @@ from trex_paxos.agent.render.turns import SharedCommand
 from trex_paxos.core.monitoring.problems import Undone
 from trex_paxos.core.stream.listener_faults import Fault
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
-from trex_paxos.runtime.logs import log_event
-from trex_paxos.runtime.process import only
+from trex_paxos.runtime.output.logs import log_event
+from trex_paxos.runtime.processes.process import only
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.listener import Listener

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
 
-from trex_paxos.runtime.paths import exists
+from trex_paxos.runtime.system.paths import exists
 
 BLIND_CHECK: Final = (
     "--check does not mention $TREX_FILE, which is the path of the new file. Checking the old file "

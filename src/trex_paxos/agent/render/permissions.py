@@ -10,9 +10,9 @@ import os
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from trex_paxos.runtime.durable import write_whole
-from trex_paxos.runtime.paths import is_file
-from trex_paxos.runtime.portable import acl_of
+from trex_paxos.runtime.system.durable import write_whole
+from trex_paxos.runtime.system.paths import is_file
+from trex_paxos.runtime.system.portable import acl_of
 
 MODE_WITH_KEYS: Final = 0o640
 

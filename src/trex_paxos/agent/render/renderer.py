@@ -28,13 +28,13 @@ from trex_paxos.agent.render.options import (
 )
 from trex_paxos.agent.render.target import TargetFile
 from trex_paxos.agent.render.template import Facts, FileTemplate
+from trex_paxos.client.deliveries import Reset, SlotChanges
 from trex_paxos.core.metadata.commands import Change, Member
 from trex_paxos.core.monitoring.problems import Undone
 from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.stream.listener_faults import Fault
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
-from trex_paxos.runtime.deliveries import Reset, SlotChanges
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 LOG: Final = logging.getLogger("trex.render")
 QUIET_S: Final = 0.3

@@ -20,6 +20,7 @@ import msgspec
 
 from trex_paxos.agent.render.renderer import Renderer
 from trex_paxos.agent.render.template import Facts
+from trex_paxos.client.deliveries import Delivery, Reset, SlotChanges
 from trex_paxos.client.watch.addresses import PortAddress, PortDialer
 from trex_paxos.client.watch.exchange import NO_LISTENER, NotNowError, PortExchange
 from trex_paxos.client.watch.follower import PortFollower, WatchQuestion, in_plain_words
@@ -32,7 +33,6 @@ from trex_paxos.core.monitoring.problems import ProblemClock
 from trex_paxos.core.monitoring.vitals import NO_METADATA
 from trex_paxos.core.request_errors import TrexError, Unavailable
 from trex_paxos.core.stream.freshness import OLD_MS
-from trex_paxos.runtime.deliveries import Delivery, Reset, SlotChanges
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.listener import Listener

@@ -40,9 +40,9 @@ from trex_paxos.agent.render.turns import SharedCommand, Turns
 from trex_paxos.core.metadata.commands import NodeMember
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.disk_calls import DiskCall
-from trex_paxos.runtime.durable import move_whole, only_writers_draft, sync_path, write_whole
-from trex_paxos.runtime.paths import exists, is_file
-from trex_paxos.runtime.portable import sync_file, try_lock
+from trex_paxos.runtime.system.durable import move_whole, only_writers_draft, sync_path, write_whole
+from trex_paxos.runtime.system.paths import exists, is_file
+from trex_paxos.runtime.system.portable import sync_file, try_lock
 
 STOP_S: Final = 3.0
 _OWED: Final = b"\n"

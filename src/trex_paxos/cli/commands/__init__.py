@@ -24,7 +24,7 @@ from typer.models import CommandInfo
 from trex_paxos.cli.common import reports_errors
 from trex_paxos.cli.conversion import convert_without_pydantic
 from trex_paxos.cli.suggestions import Verbs
-from trex_paxos.runtime.help import PlainCommand
+from trex_paxos.runtime.output.help import PlainCommand
 
 COMMANDS: Final = {
     "init": "cluster",

@@ -333,7 +333,7 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
 def _certificate_row(
     call: Call, folder: Path, holder: Holder, revoked: frozenset[str]
 ) -> dict[str, object]:
-    from trex_paxos.runtime.credentials import date
+    from trex_paxos.runtime.identity.credentials import date
 
     # A table shows None as "-", which people take for "nothing".
     unlimited = None if call.as_json else "all"

@@ -28,7 +28,7 @@ from trex_paxos.cli.common import (
     say,
 )
 from trex_paxos.cli.hangup import outlast_hangup_without_terminal
-from trex_paxos.runtime.replay_options import AcceptEditedCommands, AcceptNewResults
+from trex_paxos.runtime.processes.replay_options import AcceptEditedCommands, AcceptNewResults
 
 if TYPE_CHECKING:
     from trex_paxos.admin.successor import OldCluster, Witness
@@ -331,7 +331,7 @@ async def _ask_old(old: OldCluster) -> list[Witness]:
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.core.request_errors import TrexError, Unavailable
     from trex_paxos.health.gather.revoked import read_revoked
-    from trex_paxos.runtime.cluster_file import ADMIN
+    from trex_paxos.runtime.identity.cluster_file import ADMIN
     from trex_paxos.runtime.net.resolver import until_known
 
     folder, revoked = old.base / FOLDER / ADMIN, None
@@ -516,8 +516,8 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
     from trex_paxos.health.gather.revoked import revoked_voters
     from trex_paxos.health.gather.ring_probe import VerdictReader
     from trex_paxos.health.show import status_report
-    from trex_paxos.runtime.cluster_file import reading_credentials
-    from trex_paxos.runtime.credentials import Credentials
+    from trex_paxos.runtime.identity.cluster_file import reading_credentials
+    from trex_paxos.runtime.identity.credentials import Credentials
 
     cluster, base = call.read_cluster()
     folder = reading_credentials(base, call.credentials)
@@ -666,7 +666,7 @@ def _doctor(call: Call, directory: Path | None, seconds: float) -> None:
     from trex_paxos.health.gather import own_pauses
     from trex_paxos.health.gather.probes import gather
     from trex_paxos.health.show import doctor as checks
-    from trex_paxos.runtime.cluster_file import reading_credentials
+    from trex_paxos.runtime.identity.cluster_file import reading_credentials
 
     try:
         cluster, base = call.read_cluster()

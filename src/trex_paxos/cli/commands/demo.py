@@ -25,7 +25,7 @@ from trex_paxos.cli.common import (
     reports_errors,
     show,
 )
-from trex_paxos.runtime.replay_options import AcceptEditedCommands, AcceptNewResults
+from trex_paxos.runtime.processes.replay_options import AcceptEditedCommands, AcceptNewResults
 
 if TYPE_CHECKING:
     from trex_paxos.cli.importers.common import Imported, Told
@@ -264,7 +264,7 @@ def demo(
     """Start a local cluster, and show how it survives lost packets and killed processes."""
     from trex_paxos.cli.demo.scenario import demo as run_demo
     from trex_paxos.cli.demo.scenario import demo_on_screen
-    from trex_paxos.runtime.files import input_name, rereadable
+    from trex_paxos.runtime.system.files import input_name, rereadable
 
     with ExitStack() as copies:
         if import_file is not None:

@@ -11,7 +11,7 @@ import typer
 
 import trex_paxos
 from trex_paxos.cli.common import BROKEN, end, reports_errors
-from trex_paxos.runtime.paths import is_dir
+from trex_paxos.runtime.system.paths import is_dir
 
 app = typer.Typer()
 
@@ -37,8 +37,8 @@ def deploy_files(directory: Annotated[Path, typer.Argument(metavar="DIR")]) -> N
     """Write systemd units, scripts, Prometheus alerts and a Grafana dashboard to a
     directory. Files with the same names are replaced. docs/install.md uses them."""
     from trex_paxos.health.fmt import visible
-    from trex_paxos.runtime.durable import make_folder, write_whole
-    from trex_paxos.runtime.files import reason_of
+    from trex_paxos.runtime.system.durable import make_folder, write_whole
+    from trex_paxos.runtime.system.files import reason_of
 
     package = Path(trex_paxos.__file__).parent
     source = package / "deploy"

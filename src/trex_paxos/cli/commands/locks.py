@@ -234,7 +234,7 @@ async def lease_grant(
         done = await client.grant(ttl_ms)
         call.show([{"lease": done.slot, "ttl_ms": ttl_ms}])
         return
-    from trex_paxos.runtime.logs import queue_log
+    from trex_paxos.runtime.output.logs import queue_log
 
     outlast_hangup()
     queue_log()

@@ -316,7 +316,7 @@ def members_join(
         return [{"member": member, "slot": done.slot}]
 
     if keep:
-        from trex_paxos.runtime.logs import queue_log
+        from trex_paxos.runtime.output.logs import queue_log
 
         outlast_hangup()
         queue_log()

@@ -117,9 +117,9 @@ def render(
     from trex_paxos.agent.render.target import TargetFile
     from trex_paxos.agent.render.template import load_template
     from trex_paxos.runtime.aio.loop_thread import loop_options
-    from trex_paxos.runtime.files import is_standard
-    from trex_paxos.runtime.logs import log_event, log_to_stderr, queue_log
-    from trex_paxos.runtime.process import only
+    from trex_paxos.runtime.output.logs import log_event, log_to_stderr, queue_log
+    from trex_paxos.runtime.processes.process import only
+    from trex_paxos.runtime.system.files import is_standard
 
     queue_log()
     if is_standard(to):
@@ -177,7 +177,7 @@ async def _run(
 
     from trex_paxos.agent.render.sources import follow
     from trex_paxos.runtime.aio.daemon_threads import call_in_thread
-    from trex_paxos.runtime.files import read_ahead
+    from trex_paxos.runtime.system.files import read_ahead
 
     async def end_at_signal() -> None:
         with anyio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, NoReturn
 import typer
 
 from trex_paxos.cli.common import NO_QUORUM, REFUSED, Call, end, on_cluster, say
-from trex_paxos.runtime.paths import is_dir
+from trex_paxos.runtime.system.paths import is_dir
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.core.request_errors import TrexError, Unavailable
     from trex_paxos.core.wire.messages import Status
-    from trex_paxos.runtime.credentials import Credentials
+    from trex_paxos.runtime.identity.credentials import Credentials
 
 RETRY_S: Final = 0.1
 """Seconds between two attempts of `trex cert revoke` to reach a voter."""
@@ -271,7 +271,7 @@ def _revoke_in_files(
 
     from trex_paxos.core.request_errors import Unavailable
     from trex_paxos.health.gather.revoked import ask_lists, joined
-    from trex_paxos.runtime.credentials import Credentials
+    from trex_paxos.runtime.identity.credentials import Credentials
 
     folder = call.credentials_folder(call.read_cluster()[1])
     credentials = Credentials(folder, cluster.cluster_id_bytes)

@@ -102,9 +102,9 @@ def _save(
 
     from trex_paxos.admin import backup
     from trex_paxos.core.snapshot import SnapshotError
-    from trex_paxos.runtime import files
-    from trex_paxos.runtime.credentials import Credentials
-    from trex_paxos.runtime.durable import write_whole
+    from trex_paxos.runtime.identity.credentials import Credentials
+    from trex_paxos.runtime.system import files
+    from trex_paxos.runtime.system.durable import write_whole
 
     cluster, base = call.read_cluster()
     name, data = files.output_name(file), b""
@@ -143,7 +143,7 @@ def verify(file: File, as_json: Json = False) -> None:
 
     from trex_paxos.admin import backup
     from trex_paxos.core.snapshot import SnapshotError
-    from trex_paxos.runtime.files import input_name
+    from trex_paxos.runtime.system.files import input_name
     from trex_paxos.voters.recovery.seed_file import read_seed_file
 
     try:

@@ -141,7 +141,7 @@ def _journal_of(call: Call, socket: Path) -> JournalConfig:
     """The voters' settings, by the cluster file of the listener at ``socket``. ``--dir`` needs no
     cluster file, and the defaults hold then."""
     from trex_paxos.core.cluster import ConfigError, JournalConfig
-    from trex_paxos.runtime.cluster_file import read_cluster
+    from trex_paxos.runtime.identity.cluster_file import read_cluster
 
     try:
         is_of_unit = socket.parent.parent == UNIT_DATA
@@ -169,7 +169,7 @@ def _folder_of_unit(call: Call, name: str | None) -> Path | None:
     cluster or listener. Otherwise exits if ``name`` is unknown, or if there is no name and not
     exactly one listener runs.
     """
-    from trex_paxos.runtime.cluster_file import read_cluster
+    from trex_paxos.runtime.identity.cluster_file import read_cluster
 
     folders = {
         folder.name.removeprefix(UNIT_PREFIX): folder

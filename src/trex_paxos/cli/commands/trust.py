@@ -136,7 +136,7 @@ def cert_trust(
     from trex_paxos.admin.trust import bundle_in
     from trex_paxos.core.access.outside import RULE_ROLES, Rule, why_no_rule_name
     from trex_paxos.core.cluster import ConfigError
-    from trex_paxos.runtime.credentials import Credentials
+    from trex_paxos.runtime.identity.credentials import Credentials
 
     has_rights = any(
         (match is not None, role is not None, prefix, read_prefix, read_all, follow, common_name)
@@ -498,7 +498,7 @@ async def cert_rules(client: Client, call: Call) -> None:
 
 def _rule_row(call: Call, name: str, rules: OutsideRules) -> dict[str, object]:
     from trex_paxos.health.judge.certificates import authorities_of
-    from trex_paxos.runtime.credentials import date
+    from trex_paxos.runtime.identity.credentials import date
 
     rule = rules.rules.get(name) or rules.removed[name]
     # A table shows None as "-", which people take for "nothing".

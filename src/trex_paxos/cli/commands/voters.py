@@ -64,7 +64,7 @@ def voters(
     from trex_paxos.client.driver.driver import Driver
     from trex_paxos.health import fmt
     from trex_paxos.health.gather.replies import evidence_of
-    from trex_paxos.runtime.cluster_file import reading_credentials
+    from trex_paxos.runtime.identity.cluster_file import reading_credentials
 
     cluster, base = call.read_cluster()
     driver = Driver(cluster, reading_credentials(base, call.credentials))

@@ -23,8 +23,8 @@ from trex_paxos.cli.hangup import outlast_hangup_without_terminal
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
+    from trex_paxos.client.deliveries import Delivery
     from trex_paxos.core.metadata.commands import Change
-    from trex_paxos.runtime.deliveries import Delivery
 
 app = typer.Typer()
 
@@ -78,7 +78,7 @@ def watch(
         end(USAGE, "--kind must be config, member, lease or claim")
     import anyio
 
-    from trex_paxos.runtime.deliveries import CompactedError
+    from trex_paxos.client.deliveries import CompactedError
 
     outlast_hangup_without_terminal()
     try:
@@ -124,7 +124,7 @@ def _watch_stream(call: Call, since: int | None, kind: str | None, prefix: str, 
     from trex_paxos.listeners.following.logs import FAILURE_LOG, LOG
     from trex_paxos.listeners.listener import DeadlineError
     from trex_paxos.listeners.source.network import SourceError
-    from trex_paxos.runtime.logs import event_of
+    from trex_paxos.runtime.output.logs import event_of
 
     def is_news(record: logging.LogRecord) -> bool:
         # An error message reports these events.
@@ -149,11 +149,11 @@ def _watch_stream(call: Call, since: int | None, kind: str | None, prefix: str, 
 
 
 async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, count: int) -> None:
+    from trex_paxos.client.deliveries import why_ahead
     from trex_paxos.core.machine import OWN_MACHINE
     from trex_paxos.core.monitoring.vitals import NO_METADATA
     from trex_paxos.listeners.listener import DeadlineError, open_listener
     from trex_paxos.listeners.options import ListenerOptions
-    from trex_paxos.runtime.deliveries import why_ahead
 
     cluster, base = call.read_cluster()
     credentials = call.credentials_folder(base)
@@ -182,7 +182,7 @@ async def _print(
 ) -> None:
     """Print the changes. Stop after ``count`` changes, unless ``count`` is 0. If changes were
     skipped, say so on stderr, with the cause ``why_lagged``."""
-    from trex_paxos.runtime.deliveries import Lagged, Reset, SlotChanges
+    from trex_paxos.client.deliveries import Lagged, Reset, SlotChanges
 
     shown = 0
     async for delivery in deliveries:

@@ -18,7 +18,7 @@ from trex_paxos.client import Client, connect
 from trex_paxos.client.registration import Registration
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.listeners.listener import Listener, open_listener
-from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.runtime.identity.cluster_file import read_cluster
 
 ZONE = "demo"
 """The zone of all members of the demo."""

@@ -51,9 +51,9 @@ from trex_paxos.listeners.listener import SOCKET_FILE
 from trex_paxos.listeners.reads import ListenerStatus
 from trex_paxos.listeners.sql.queries import QueryResult, SqlError
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
-from trex_paxos.runtime.cluster_file import ADMIN
-from trex_paxos.runtime.paths import is_dir, is_file
-from trex_paxos.runtime.portable import SOCKET_PATH_BYTES_MAX
+from trex_paxos.runtime.identity.cluster_file import ADMIN
+from trex_paxos.runtime.system.paths import is_dir, is_file
+from trex_paxos.runtime.system.portable import SOCKET_PATH_BYTES_MAX
 
 if TYPE_CHECKING:
     from trex_paxos.node.demo import store as nodes

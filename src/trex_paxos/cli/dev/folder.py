@@ -18,8 +18,8 @@ from trex_paxos.admin.authority import AUTHORITY_FOLDER
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.dashboard.local import LOGS_FOLDER, TERMINATE_S
-from trex_paxos.runtime.durable import move_whole
-from trex_paxos.runtime.paths import matching
+from trex_paxos.runtime.system.durable import move_whole
+from trex_paxos.runtime.system.paths import matching
 
 CLUSTER_FILE: Final = "cluster.toml"
 DRAFT_FILE: Final = ".trex-dev-starting.toml"

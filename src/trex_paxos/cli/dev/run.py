@@ -33,11 +33,11 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import CERTIFICATE_FILE
 from trex_paxos.dashboard.local import LOGS_FOLDER, TERMINATE_S, Child, LocalCluster
-from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.runtime.logs import TextLines, log_line
+from trex_paxos.runtime.identity.cluster_file import read_cluster
 from trex_paxos.runtime.net.sockets import server_socket
-from trex_paxos.runtime.paths import exists
-from trex_paxos.runtime.process import BROKEN
+from trex_paxos.runtime.output.logs import TextLines, log_line
+from trex_paxos.runtime.processes.process import BROKEN
+from trex_paxos.runtime.system.paths import exists
 
 START_S: Final = 120.0
 """Seconds that each step of the start may take on a busy machine."""

@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from trex_paxos.runtime.files import input_name, is_standard, rereadable
+from trex_paxos.runtime.system.files import input_name, is_standard, rereadable
 
 FORMATS: Final = ("google-machine-events", "conftool")
 """The formats that can be imported: see ``machine_events`` and ``conftool``."""

@@ -57,7 +57,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
 from trex_paxos.health.fmt import not_text
-from trex_paxos.runtime.files import text_of
+from trex_paxos.runtime.system.files import text_of
 
 LINE_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX
 """Maximum length of a line. The two values of a longer line could not fit into a command."""

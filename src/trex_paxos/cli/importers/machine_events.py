@@ -67,7 +67,7 @@ from trex_paxos.core.metadata.commands import (
     encode_command,
 )
 from trex_paxos.core.request_errors import Compacted, OutcomeUnknown, Rejected, TrexError
-from trex_paxos.runtime.files import text_of
+from trex_paxos.runtime.system.files import text_of
 
 __all__ = [
     "FORMATS",

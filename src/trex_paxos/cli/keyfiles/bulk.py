@@ -65,7 +65,7 @@ from trex_paxos.core.metadata.rings.specs import key_fault, parts_of
 from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, KV_COMMAND_BYTES_MAX
 from trex_paxos.health.fmt import not_text, plural
-from trex_paxos.runtime.prefixes import shared_prefix
+from trex_paxos.runtime.interpreter.prefixes import shared_prefix
 
 LINE_CHARS_MAX: Final = 1000
 """Maximum length of a line in a diff. A longer line is cut to where the difference begins."""

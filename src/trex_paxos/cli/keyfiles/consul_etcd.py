@@ -14,7 +14,7 @@ import msgspec
 from trex_paxos.cli.keyfiles.bulk import skipped_note
 from trex_paxos.cli.keyfiles.formats import FileFaultError, Values, listed, unique
 from trex_paxos.core.metadata.commands import BYTES_PREFIX, text_or_bytes
-from trex_paxos.runtime.files import TOO_DEEP, parser_error
+from trex_paxos.runtime.system.files import TOO_DEEP, parser_error
 
 _LOCK_FLAGS: Final = (0x2DDCCBC058A50C18, 0xE0F69A2BAA414DE0)
 """The flags with which Consul's client marks the keys of a lock and of a semaphore."""

@@ -22,7 +22,7 @@ from trex_paxos.cli.keyfiles import env_properties
 from trex_paxos.cli.keyfiles.values import Bare, Table
 from trex_paxos.cli.keyfiles.values import FileFaultError as FileFaultError  # noqa: PLC0414
 from trex_paxos.core.metadata.commands import CONFIG_KEYS_MAX, KEY_BYTES_MAX, text_or_bytes
-from trex_paxos.runtime.files import (
+from trex_paxos.runtime.system.files import (
     TOO_DEEP,
     check_depth,
     check_toml,

@@ -13,7 +13,7 @@ from typing import Any, Final
 import yaml
 
 from trex_paxos.cli.keyfiles.values import EXPANDED_CHARS_MAX, Bare, FileFaultError, Table
-from trex_paxos.runtime.files import DEPTH_MAX, TOO_DEEP, at_line
+from trex_paxos.runtime.system.files import DEPTH_MAX, TOO_DEEP, at_line
 
 NODE_CHARS: Final = 64
 """The characters that each value counts toward the limit on expanding aliases, on top of the length

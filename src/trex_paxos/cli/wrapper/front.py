@@ -26,8 +26,8 @@ from trex_paxos.cli.wrapper.job import (
     say,
 )
 from trex_paxos.cli.wrapper.keeper import FrontLine, Hold, JobKeeper
-from trex_paxos.runtime.logs import flush_log, queue_log
-from trex_paxos.runtime.portable import IS_LINUX
+from trex_paxos.runtime.output.logs import flush_log, queue_log
+from trex_paxos.runtime.system.portable import IS_LINUX
 
 _ALL: Final = frozenset(signal.valid_signals()) - {signal.SIGKILL, signal.SIGSTOP}
 _UNDONE_BY: Final[dict[int, frozenset[int]]] = {

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 from trex_paxos.cli.wrapper.processes import STOPS, adopt_orphans, end_with_parent
 from trex_paxos.health.fmt import visible
-from trex_paxos.runtime.log_queue import is_queued
+from trex_paxos.runtime.output.log_queue import is_queued
 
 LOST: Final = 118
 """Exit code: the lock was lost while the command ran."""

@@ -52,7 +52,7 @@ from trex_paxos.core.wire.messages import (
     StatusRequest,
     VoterRequest,
 )
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 
 LEVELS_S: Final = 2.0
 """Seconds for which ``raise_level`` waits for the status of a slow voter."""

@@ -52,7 +52,7 @@ from trex_paxos.core.wire.messages import (
     Status,
 )
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
-from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
+from trex_paxos.runtime.identity.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.progress import Outflow

@@ -13,7 +13,7 @@ from enum import StrEnum
 
 import anyio
 
-from trex_paxos.runtime.portable import SLEEPLESS_CLOCK
+from trex_paxos.runtime.system.portable import SLEEPLESS_CLOCK
 
 
 def clock_s() -> float:

@@ -57,8 +57,8 @@ from trex_paxos.core.monitoring.certificates import Standing
 from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.wire.messages import Refusal, RefusalReason, Status, StatusRequest
 from trex_paxos.runtime.aio.forks import why_not_here
-from trex_paxos.runtime.certificate_expiry import own_standing
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.certificate_expiry import own_standing
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.progress import PROGRESS_BYTES
 from trex_paxos.runtime.net.reachability import has_hung_up, is_cut_off
 from trex_paxos.runtime.net.resolver import prefetch

@@ -85,10 +85,10 @@ from trex_paxos.core.wire.messages import (
     Submit,
 )
 from trex_paxos.runtime.aio.own_task import in_own_task
-from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
-from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.logs import command_id, log_event
-from trex_paxos.runtime.opening import found_on_disk
+from trex_paxos.runtime.identity.cluster_file import ADMIN, ClusterSource, find_cluster
+from trex_paxos.runtime.identity.credentials import Credentials
+from trex_paxos.runtime.identity.opening import found_on_disk
+from trex_paxos.runtime.output.logs import command_id, log_event
 
 DEADLINE_S: Final = 5.0
 """Default deadline of a call, in seconds."""

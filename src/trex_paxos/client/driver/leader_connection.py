@@ -43,9 +43,9 @@ from trex_paxos.core.wire.messages import (
     Status,
     StatusRequest,
 )
-from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.logs import command_id, log_event
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.progress import PROGRESS_BYTES
+from trex_paxos.runtime.output.logs import command_id, log_event
 
 LOG: Final = logging.getLogger("trex.client")
 BATCH_BYTES: Final = 256 << 10

@@ -18,8 +18,8 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import ExpiredError, NotYetValidError
 from trex_paxos.core.monitoring.certificates import Standing
 from trex_paxos.core.wire.messages import StatusRequest
-from trex_paxos.runtime.certificate_expiry import Expiry, own_standing
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.certificate_expiry import Expiry, own_standing
+from trex_paxos.runtime.identity.credentials import Credentials
 
 LOG: Final = logging.getLogger("trex.client.certificate")
 T = TypeVar("T")

@@ -27,7 +27,7 @@ from trex_paxos.core.wire.messages import (
     Status,
     StatusRequest,
 )
-from trex_paxos.runtime.credentials import Credentials, tls_trouble
+from trex_paxos.runtime.identity.credentials import Credentials, tls_trouble
 from trex_paxos.runtime.net.inner_tls import InnerTls
 from trex_paxos.runtime.net.reachability import has_hung_up, is_cut_off
 

@@ -19,7 +19,7 @@ from trex_paxos.client.driver.own_certificate import look_at
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.pacing import Doubling
 from trex_paxos.runtime.aio.lazy_timers import sleep_about
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 
 LOOK_S: Final = 1.0
 """Seconds between two looks at the files. The pause doubles while a new connection fails."""

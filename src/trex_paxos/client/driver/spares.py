@@ -25,7 +25,7 @@ from trex_paxos.client.driver.fleet import Fleet
 from trex_paxos.client.driver.own_certificate import look_at
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.pacing import Doubling
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.progress import Outflow
 from trex_paxos.runtime.net.reachability import is_cut_off
 

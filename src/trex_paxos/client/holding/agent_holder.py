@@ -37,7 +37,7 @@ from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.marks import Marks, Why
 from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.core.request_errors import Rejected, TrexError
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 # ruff: noqa: SLF001 - the private parts of a client and a registration are for their holders
 

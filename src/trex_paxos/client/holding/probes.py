@@ -25,7 +25,7 @@ from trex_paxos.client.holding.health import Outcome
 from trex_paxos.core.addresses import is_address
 from trex_paxos.runtime.net import resolver
 from trex_paxos.runtime.net.sockets import AddressError
-from trex_paxos.runtime.shell import kill_group, kill_session, start_shell
+from trex_paxos.runtime.processes.shell import kill_group, kill_session, start_shell
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer

@@ -33,7 +33,7 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, why_not_good
 from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
-from trex_paxos.runtime.credentials import (
+from trex_paxos.runtime.identity.credentials import (
     Credentials,
     TlsFault,
     date,
@@ -41,8 +41,8 @@ from trex_paxos.runtime.credentials import (
     tls_fault,
     tls_trouble,
 )
-from trex_paxos.runtime.files import read_regular, text_of
 from trex_paxos.runtime.net.tls_streams import open_plain, open_tls
+from trex_paxos.runtime.system.files import read_regular, text_of
 
 VARIABLE: Final = "TREX_VIA"
 _UNIX: Final = "unix:"

@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.client.deliveries import Progress, SlotChanges
 from trex_paxos.client.watch.exchange import PortExchange, PortFailure, error_of
 from trex_paxos.client.watch.position import (
     ANOTHER_CLUSTER,
@@ -24,7 +25,6 @@ from trex_paxos.client.watch.position import (
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, entry_of, text_or_bytes
 from trex_paxos.core.metadata.kv.keys import HIDDEN, config_key
-from trex_paxos.runtime.deliveries import Progress, SlotChanges
 
 SILENCE_S: Final = 20.0
 """After this many seconds without a byte the port counts as dead. A live port reports progress

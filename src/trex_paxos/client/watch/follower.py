@@ -13,6 +13,7 @@ from contextlib import aclosing, closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
+from trex_paxos.client.deliveries import Delivery, Progress, check_kind, why_ahead
 from trex_paxos.client.watch import etcd_port
 from trex_paxos.client.watch.addresses import PortAddress, PortDialer
 from trex_paxos.client.watch.exchange import (
@@ -30,9 +31,8 @@ from trex_paxos.core.metadata.commands import prefix_end
 from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.request_errors import Unauthorized, Unavailable
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
-from trex_paxos.runtime.credentials import TlsFault, tls_fault, tls_trouble
-from trex_paxos.runtime.deliveries import Delivery, Progress, check_kind, why_ahead
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.identity.credentials import TlsFault, tls_fault, tls_trouble
+from trex_paxos.runtime.output.logs import log_event
 
 LOG: Final = logging.getLogger("trex.client")
 AHEAD_LOG: Final = logging.getLogger("trex.client.watch")

@@ -10,6 +10,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from trex_paxos.client.deliveries import Progress, SlotChanges
 from trex_paxos.client.watch.exchange import PortExchange
 from trex_paxos.client.watch.position import (
     ANOTHER_CLUSTER,
@@ -32,7 +33,6 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
-from trex_paxos.runtime.deliveries import Progress, SlotChanges
 
 SILENCE_S: Final = 35.0
 """After this many seconds without a byte the port counts as dead. A live port sends a heartbeat

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple, TypeAlias
 
+from trex_paxos.client.deliveries import CompactedError, Lagged, Progress, Reset, SlotChanges
 from trex_paxos.core.metadata.commands import Change, Row, RowKind
-from trex_paxos.runtime.deliveries import CompactedError, Lagged, Progress, Reset, SlotChanges
 
 ANOTHER_CLUSTER: Final = (
     "it serves a different cluster from the one that this watch was following, or the cluster was "

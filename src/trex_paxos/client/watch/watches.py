@@ -15,6 +15,7 @@ from typing import Any, Final, Self, TypeVar
 
 import anyio
 
+from trex_paxos.client.deliveries import Delivery
 from trex_paxos.client.driver.driver import Driver, credentials_of, until_closed
 from trex_paxos.client.watch.addresses import Via, addresses_of
 from trex_paxos.client.watch.follower import OUTAGE_S, PortFollower, WatchQuestion
@@ -26,8 +27,7 @@ from trex_paxos.runtime.aio.loop_thread import (
     next_while_main_runs,
 )
 from trex_paxos.runtime.aio.wrong_with import AsyncOnly
-from trex_paxos.runtime.deliveries import Delivery
-from trex_paxos.runtime.failures import freed_if_cancelled
+from trex_paxos.runtime.interpreter.failures import freed_if_cancelled
 
 AHEAD_MAX: Final = 64
 """Maximum number of deliveries that wait for the reader."""

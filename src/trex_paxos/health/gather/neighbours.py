@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from trex_paxos.health.evidence.evidence import Neighbours
-from trex_paxos.runtime.portable import IS_LINUX
+from trex_paxos.runtime.system.portable import IS_LINUX
 
 ANSWER_S: Final = 0.5
 ANSWER_BYTES: Final = 1 << 15

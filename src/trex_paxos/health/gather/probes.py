@@ -74,13 +74,13 @@ from trex_paxos.listeners.source.receiver import Source
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
-from trex_paxos.runtime.certificate_expiry import own_standing
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.identity.certificate_expiry import own_standing
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.own_network import loopback_trouble, stream_address
 from trex_paxos.runtime.net.resolver import until_known
 from trex_paxos.runtime.net.sockets import join, send_on, socket_for
-from trex_paxos.runtime.portable import IS_LINUX, ask_buffer, sync_data, sync_file
-from trex_paxos.runtime.process import product_version
+from trex_paxos.runtime.processes.process import product_version
+from trex_paxos.runtime.system.portable import IS_LINUX, ask_buffer, sync_data, sync_file
 from trex_paxos.voters.config import voter_paths
 from trex_paxos.voters.storage.machine_file import read_machine
 

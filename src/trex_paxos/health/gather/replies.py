@@ -16,7 +16,7 @@ from trex_paxos.core.wire.messages import Status
 from trex_paxos.health.evidence.evidence import Evidence, Reply
 from trex_paxos.health.evidence.heard import Heard
 from trex_paxos.health.evidence.majority import Silence
-from trex_paxos.runtime.credentials import Credentials, TlsFault, tls_fault
+from trex_paxos.runtime.identity.credentials import Credentials, TlsFault, tls_fault
 
 
 def evidence_of(

@@ -28,7 +28,7 @@ from trex_paxos.core.access.grants import DamagedListError
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.request_errors import TrexError, Unavailable
 from trex_paxos.core.wire.messages import RevokeRequest, Status
-from trex_paxos.runtime.credentials import Credentials, other_end
+from trex_paxos.runtime.identity.credentials import Credentials, other_end
 from trex_paxos.runtime.net.tls_streams import open_tls
 
 ASK_S: Final = 1.0

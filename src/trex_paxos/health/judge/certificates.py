@@ -28,7 +28,7 @@ from trex_paxos.health.evidence.evidence import Evidence
 from trex_paxos.health.evidence.majority import RENEW
 from trex_paxos.health.finding import Finding, subject_has, unchecked, well
 from trex_paxos.health.fmt import age, plural
-from trex_paxos.runtime.credentials import date
+from trex_paxos.runtime.identity.credentials import date
 
 CHECK: Final = "certificates"
 NAME_BYTES_MAX: Final = 512

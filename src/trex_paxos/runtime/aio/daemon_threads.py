@@ -64,7 +64,7 @@ class DaemonExecutor(ThreadPoolExecutor):
                 future.set_result(call_for_future(fn, *args, **kwargs))
             except BaseException as error:  # noqa: BLE001 - raised by the task that waits
                 future.set_exception(error)
-                del future  # see runtime/failures.py
+                del future  # see runtime/interpreter/failures.py
 
         thread = threading.Thread(target=work, args=(future,), name=self._name, daemon=True)
         thread.start()

@@ -24,7 +24,7 @@ from typing import Any, Final, Generic, TypeVar, cast
 
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.aio.green_threads import SimpleQueue, has_real_threads
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 BRIEF_S: Final = 0.05
 """How long a loop waits for an answer that it can do without."""

@@ -28,7 +28,7 @@ from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, Unavailable
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.aio.lazy_timers import SLACK_S, LazyTimer
 from trex_paxos.runtime.aio.own_task import is_open_in_this_loop
-from trex_paxos.runtime.failures import raised_again
+from trex_paxos.runtime.interpreter.failures import raised_again
 
 CALLS_S: Final = 1.0
 """Seconds that calls in progress get to finish after the resource that they use was closed."""
@@ -261,7 +261,7 @@ class LoopThread(Generic[T_co]):
         try:
             return call.result()
         finally:
-            del call, error  # see runtime/failures.py
+            del call, error  # see runtime/interpreter/failures.py
 
     def _begin(self, call: Future[R], work: Callable[[], Awaitable[R]]) -> asyncio.Task[None]:
         task = asyncio.ensure_future(_settle(call, work))
@@ -438,7 +438,7 @@ async def _settle(call: Future[R], work: Callable[[], Awaitable[R]]) -> None:
         result = await work()
     except BaseException as error:  # noqa: BLE001 - raised by the thread that waits
         call.set_exception(error)
-        del call  # see runtime/failures.py
+        del call  # see runtime/interpreter/failures.py
     else:
         call.set_result(result)
 

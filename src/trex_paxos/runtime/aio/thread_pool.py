@@ -18,7 +18,7 @@ from typing import Final, Generic, TypeVar, TypeVarTuple, cast
 import anyio
 
 from trex_paxos.runtime.aio.green_threads import SimpleQueue
-from trex_paxos.runtime.portable import IS_LINUX
+from trex_paxos.runtime.system.portable import IS_LINUX
 
 TELL_ATTEMPTS: Final = 400
 TELL_AGAIN_S: Final = 0.05
@@ -80,7 +80,7 @@ class Workers:
             try:
                 raise cancelled
             finally:
-                del cancelled  # see runtime/failures.py
+                del cancelled  # see runtime/interpreter/failures.py
         return job.take()
 
     def retire(self, thread: threading.Thread) -> None:
@@ -133,7 +133,7 @@ class Job(Generic[_R, *_Args]):
             self._result = self._function(*self._args)
         except BaseException as error:  # noqa: BLE001 - raised again in the loop
             self.end(error)
-            del self  # see runtime/failures.py
+            del self  # see runtime/interpreter/failures.py
         else:
             self.end(None)
 

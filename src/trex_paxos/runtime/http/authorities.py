@@ -19,9 +19,9 @@ from trex_paxos.core.access.chains import vouched_until_s
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.aio.disk_calls import ask_disk
 from trex_paxos.runtime.http.current import read_current, stamp_of
-from trex_paxos.runtime.logs import log_event
-from trex_paxos.runtime.tls_chains import KeptChains
-from trex_paxos.runtime.tls_context import new_context
+from trex_paxos.runtime.identity.tls_chains import KeptChains
+from trex_paxos.runtime.identity.tls_context import new_context
+from trex_paxos.runtime.output.logs import log_event
 
 LOG: Final = logging.getLogger("trex.http")
 _BLOCK: Final = re.compile(

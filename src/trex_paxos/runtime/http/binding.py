@@ -18,12 +18,12 @@ import msgspec
 
 from trex_paxos.core.addresses import is_loopback, split_port
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.credentials import Tls, Tokens
+from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.resolver import address_of
 from trex_paxos.runtime.net.sockets import server_socket
 from trex_paxos.runtime.net.unix import private_socket, remove_own
-from trex_paxos.runtime.paths import is_dir
+from trex_paxos.runtime.system.paths import is_dir
 
 UNIX: Final = "unix:"
 BACKLOG: Final = 512

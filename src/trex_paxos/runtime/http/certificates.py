@@ -30,10 +30,10 @@ from trex_paxos.core.access.outside import OutsideRules
 from trex_paxos.core.access.outside_certificates import certificates_of, outside_certificate
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.aio.disk_calls import DiskPoll
-from trex_paxos.runtime.credentials import own_files
-from trex_paxos.runtime.files import read_regular
 from trex_paxos.runtime.http.current import read_stamp
 from trex_paxos.runtime.http.errors import RefusedError, not_caught_up
+from trex_paxos.runtime.identity.credentials import own_files
+from trex_paxos.runtime.system.files import read_regular
 
 _Read: TypeAlias = tuple[tuple[bytes, ...], tuple[int, ...]]
 """The certificates of a file, and the file's stamp."""

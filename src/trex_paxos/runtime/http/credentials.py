@@ -18,15 +18,15 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import why_exposed
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.runtime.aio.disk_calls import DiskPoll, ask_disk
-from trex_paxos.runtime.credentials import Credentials, date, read_folder, trust_also
-from trex_paxos.runtime.files import read_ahead, text_of
 from trex_paxos.runtime.http.authorities import LOG, Authorities
 from trex_paxos.runtime.http.current import read_current, stamp_of
 from trex_paxos.runtime.http.ruled_callers import RuledCallers
 from trex_paxos.runtime.http.validity import Validity
-from trex_paxos.runtime.logs import log_event
-from trex_paxos.runtime.tls_chains import KeptChains
-from trex_paxos.runtime.tls_context import new_context
+from trex_paxos.runtime.identity.credentials import Credentials, date, read_folder, trust_also
+from trex_paxos.runtime.identity.tls_chains import KeptChains
+from trex_paxos.runtime.identity.tls_context import new_context
+from trex_paxos.runtime.output.logs import log_event
+from trex_paxos.runtime.system.files import read_ahead, text_of
 
 if TYPE_CHECKING:  # it loads Starlette, which an agent without a port does not need
     from trex_paxos.runtime.http.certificates import Ceiling

@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from trex_paxos.runtime.aio.disk_calls import StalledError, ask_disk
-from trex_paxos.runtime.files import read_regular
+from trex_paxos.runtime.system.files import read_regular
 
 
 def stamp_of(file: Path) -> tuple[int, ...]:

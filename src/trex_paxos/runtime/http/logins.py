@@ -22,7 +22,7 @@ from trex_paxos.runtime.http.current import stamp_of
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.refusals import RefusalLog
 from trex_paxos.runtime.http.users import SALT_BYTES, Password, hashed, read_users
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.output.logs import log_event
 
 PAUSE_S: Final = 1.0
 """Seconds after a wrong password in which no other password for that name from that address is

@@ -9,8 +9,8 @@ import time
 from collections import Counter
 from typing import Final
 
-from trex_paxos.runtime.credentials import TlsFault, tls_fault
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.identity.credentials import TlsFault, tls_fault
+from trex_paxos.runtime.output.logs import log_event
 
 QUIET_S: Final = 10.0
 """Seconds after a line in which refusals with the same cause are only counted."""

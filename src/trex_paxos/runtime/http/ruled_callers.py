@@ -26,8 +26,8 @@ from trex_paxos.core.access.outside import NO_RULES, OutsideRules, Rule
 from trex_paxos.core.access.outside_certificates import OutsideCertificate, outside_certificate
 from trex_paxos.core.access.patterns import fits
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.tls_chains import KeptChains
+from trex_paxos.runtime.identity.credentials import Credentials
+from trex_paxos.runtime.identity.tls_chains import KeptChains
 
 CERTIFICATES_KEPT: Final = 4096
 """Number of certificates that are kept in parsed form. A port checks each piece of a stream."""

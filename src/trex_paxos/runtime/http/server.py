@@ -23,8 +23,8 @@ from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.runtime.http.connection import IDLE_S, Connection
 from trex_paxos.runtime.http.credentials import Tls
 from trex_paxos.runtime.http.refusals import RefusalLog, why_no_handshake
-from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.acceptor import Acceptor
+from trex_paxos.runtime.output.logs import log_event
 
 REFRESH_S: Final = 1.0
 """Interval between checks for renewed certificates, in seconds."""

@@ -14,10 +14,10 @@ from cryptography import x509
 from trex_paxos.core.access.chains import UNREADABLE, has_same_key
 from trex_paxos.core.access.grants import SCHEME
 from trex_paxos.core.monitoring.certificates import Standing, standing_of
-from trex_paxos.runtime.certificate_expiry import AGAIN_S
-from trex_paxos.runtime.credentials import date
 from trex_paxos.runtime.http.authorities import LOG, certificates_in
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.identity.certificate_expiry import AGAIN_S
+from trex_paxos.runtime.identity.credentials import date
+from trex_paxos.runtime.output.logs import log_event
 
 
 class Dates(NamedTuple):

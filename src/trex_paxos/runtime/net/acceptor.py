@@ -18,8 +18,8 @@ import anyio
 
 from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
-from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.waiting_line import WaitingLine
+from trex_paxos.runtime.output.logs import log_event
 
 ACCEPT_AGAIN_S: Final = 0.1
 """Seconds until accepting is retried when the process is out of file descriptors or memory."""

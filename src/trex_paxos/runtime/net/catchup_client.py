@@ -32,7 +32,7 @@ from trex_paxos.core.wire.messages import (
     RelayRequest,
     StatusRequest,
 )
-from trex_paxos.runtime.credentials import Credentials, other_end
+from trex_paxos.runtime.identity.credentials import Credentials, other_end
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.gate import Gate
 from trex_paxos.runtime.net.inner_tls import InnerTls

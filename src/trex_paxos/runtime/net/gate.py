@@ -20,8 +20,8 @@ from trex_paxos.core.access.issuers import valid_at
 from trex_paxos.core.access.outside import NO_RULES, OutsideRules
 from trex_paxos.core.access.outside_certificates import outside_certificate
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.runtime.credentials import Credentials, other_end
-from trex_paxos.runtime.tls_chains import verified_chain
+from trex_paxos.runtime.identity.credentials import Credentials, other_end
+from trex_paxos.runtime.identity.tls_chains import verified_chain
 
 SWEEP_S: Final = 1.0
 """The longest pause between two looks for expired connections. The wall clock may jump."""

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
-from trex_paxos.runtime.portable import send_queue
+from trex_paxos.runtime.system.portable import send_queue
 
 PROGRESS_BYTES: Final = 16 << 10
 """The fewest bytes that count as progress: one full TLS record. A peer that sends or reads only a

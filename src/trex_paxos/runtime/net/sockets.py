@@ -18,7 +18,7 @@ from trex_paxos.core.cluster import StreamConfig
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.wire.messages import PACKET_BYTES_MAX
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
-from trex_paxos.runtime.portable import IS_LINUX
+from trex_paxos.runtime.system.portable import IS_LINUX
 
 ANY_INTERFACE: Final = "0.0.0.0"
 """As ``stream.interface``: let the kernel choose."""

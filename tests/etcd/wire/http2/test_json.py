@@ -15,8 +15,8 @@ from tests.listeners.backbone import make_cluster
 from trex_paxos.core.credentials import CERTIFICATE_FILE, PRIVATE_FILE
 from trex_paxos.etcd.rpc import Code, RpcError
 from trex_paxos.etcd.wire import calls, grpc
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.credentials import Tls
+from trex_paxos.runtime.identity.credentials import Credentials
 
 FORM = {"content-type": "application/x-www-form-urlencoded"}
 DENIED = RpcError(Code.PERMISSION_DENIED, "not you")

@@ -183,7 +183,7 @@ MUTANTS = (
     one(
         "authority-is-not-locked",
         "commands take turns in the authority's folder",
-        "src/trex_paxos/runtime/portable.py",
+        "src/trex_paxos/runtime/system/portable.py",
         "fcntl.LOCK_EX |",
         "fcntl.LOCK_SH |",
         LIST + "a_command_waits_for_its_turn_but_not_for_ever",

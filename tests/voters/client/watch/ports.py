@@ -17,9 +17,9 @@ from trex_paxos.etcd.wire.port import serving
 from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http.service import guarded
 from trex_paxos.listeners.options import DEFAULT_OPTIONS
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import Callers, Site
 from trex_paxos.runtime.http.credentials import Tls
+from trex_paxos.runtime.identity.credentials import Credentials
 
 KINDS = ("http", "etcd")
 _numbers = itertools.count(1)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from trex_paxos.core.errors import BaseTrexError
-from trex_paxos.runtime.paths import exists
+from trex_paxos.runtime.system.paths import exists
 
 
 class NoInterpreterError(OSError, BaseTrexError):

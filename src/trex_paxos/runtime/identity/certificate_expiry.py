@@ -13,8 +13,8 @@ from trex_paxos.core.monitoring.certificates import (
     is_due,
     most_urgent,
 )
-from trex_paxos.runtime.credentials import Credentials, date
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.identity.credentials import Credentials, date
+from trex_paxos.runtime.output.logs import log_event
 
 AGAIN_S: Final = 86400
 """Seconds before the same warning is logged again."""
@@ -55,7 +55,7 @@ def _what_ends(credentials: Credentials, until_s: int) -> tuple[str, str]:
 
 class Expiry:
     """Checks the certificate of one process for expiry. ``logger`` and ``fields`` are as in
-    :func:`runtime.logs.log_event`. The names of the events begin with ``part``."""
+    :func:`runtime.output.logs.log_event`. The names of the events begin with ``part``."""
 
     def __init__(self, logger: logging.Logger, fields: dict[str, object], part: str) -> None:
         self._logger = logger

@@ -27,8 +27,8 @@ import anyio
 
 from trex_paxos.core.pacing import Doubling
 from trex_paxos.runtime.aio.forks import keep_from_children, pass_to_children
-from trex_paxos.runtime.executable import NoInterpreterError, python_executable
-from trex_paxos.runtime.logs import LEVELS, log_event, log_line, logs_to_stderr
+from trex_paxos.runtime.output.logs import LEVELS, log_event, log_line, logs_to_stderr
+from trex_paxos.runtime.processes.executable import NoInterpreterError, python_executable
 
 RESTART_S_MIN: Final = 0.5
 RESTART_S_MAX: Final = 10.0

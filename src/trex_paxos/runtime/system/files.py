@@ -22,7 +22,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from trex_paxos.runtime.portable import IS_LINUX, sync_file
+from trex_paxos.runtime.system.portable import IS_LINUX, sync_file
 
 STANDARD: Final = "-"
 SETTINGS_BYTES_MAX: Final = 4 << 20

@@ -39,13 +39,13 @@ from trex_paxos.core.credentials import ExpiredError, NotIssuedError, NotYetVali
 from trex_paxos.core.pacing import Doubling
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.loop_thread import loop_options
-from trex_paxos.runtime.files import drop_output
-from trex_paxos.runtime.log_priority import printed_as_error
-from trex_paxos.runtime.logs import log_event, log_uncaught
 from trex_paxos.runtime.net.own_network import stream_address
 from trex_paxos.runtime.net.resolver import prefetch, resolved
 from trex_paxos.runtime.net.sockets import AddressError
-from trex_paxos.runtime.systemd import feed_watchdog, notify
+from trex_paxos.runtime.output.log_priority import printed_as_error
+from trex_paxos.runtime.output.logs import log_event, log_uncaught
+from trex_paxos.runtime.processes.systemd import feed_watchdog, notify
+from trex_paxos.runtime.system.files import drop_output
 from trex_paxos.version import VERSION
 
 REFUSED: Final = 1

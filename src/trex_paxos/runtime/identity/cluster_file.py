@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 
 from trex_paxos.core.cluster import ClusterConfig, ConfigError, parse_cluster
 from trex_paxos.core.credentials import FOLDER, PRIVATE_FILE
-from trex_paxos.runtime.files import (
+from trex_paxos.runtime.system.files import (
     SETTINGS_BYTES_MAX,
     check_depth,
     how_to_read,

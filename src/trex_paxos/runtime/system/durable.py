@@ -17,8 +17,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
-from trex_paxos.runtime.paths import exists, is_file
-from trex_paxos.runtime.portable import acl_of, set_acl, sync_data, sync_file
+from trex_paxos.runtime.system.paths import exists, is_file
+from trex_paxos.runtime.system.portable import acl_of, set_acl, sync_data, sync_file
 
 SECTOR_BYTES: Final = 512
 """A disk writes this much wholly or not at all."""

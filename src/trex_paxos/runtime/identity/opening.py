@@ -12,7 +12,7 @@ from pathlib import Path
 
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.runtime.aio import disk_calls
-from trex_paxos.runtime.credentials import read_folder
+from trex_paxos.runtime.identity.credentials import read_folder
 
 
 async def found_on_disk(

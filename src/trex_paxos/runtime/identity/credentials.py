@@ -51,9 +51,9 @@ from trex_paxos.core.errors import quoted
 from trex_paxos.core.monitoring.certificates import is_issuer_due
 from trex_paxos.core.wire.keys import Key, KeyRing
 from trex_paxos.runtime.aio.disk_calls import DiskPoll, ask_disk
-from trex_paxos.runtime.files import how_to_own, read_ahead, read_regular
-from trex_paxos.runtime.logs import log_event
-from trex_paxos.runtime.tls_context import new_context
+from trex_paxos.runtime.identity.tls_context import new_context
+from trex_paxos.runtime.output.logs import log_event
+from trex_paxos.runtime.system.files import how_to_own, read_ahead, read_regular
 
 RENEWAL_S: Final = 5.0
 """Another authority's agent replaces the certificate and the key one after the other. So for this

@@ -19,9 +19,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from trex_paxos.runtime.log_priority import PREFIXES, stderr_is_journal
-from trex_paxos.runtime.log_queue import is_queued, queue_output, wait_for_output
-from trex_paxos.runtime.log_repeats import AGAIN_S, REPEATED, Counted, Line, Repeats
+from trex_paxos.runtime.output.log_priority import PREFIXES, stderr_is_journal
+from trex_paxos.runtime.output.log_queue import is_queued, queue_output, wait_for_output
+from trex_paxos.runtime.output.log_repeats import AGAIN_S, REPEATED, Counted, Line, Repeats
 
 LEVELS: Final = ("DEBUG", "INFO", "WARNING", "ERROR")
 """Valid values of TREX_LOG_LEVEL. Any other value means INFO."""

@@ -26,7 +26,7 @@ from zlib import crc32
 
 import msgspec
 
-from trex_paxos.runtime.older_pythons import spellings
+from trex_paxos.runtime.interpreter.older_pythons import spellings
 
 MODULES_MAX: Final = 100
 """Only this many modules are read, the nearest first, because a start waits for the reading."""

@@ -14,7 +14,7 @@ from typing import Any, Final
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from trex_paxos.runtime.log_priority import printed_as_error
+from trex_paxos.runtime.output.log_priority import printed_as_error
 
 UsageError: Final[Any] = typer.BadParameter.__mro__[1]
 """The base class of all usage errors. typer has no public name for this class, nor for the context

@@ -1,0 +1,1 @@
+"""How a process finds its cluster and proves who it is: the cluster file, credentials and TLS."""

@@ -1,0 +1,1 @@
+"""Help with Python itself: the garbage collector, the GIL, exceptions and fingerprints of code."""

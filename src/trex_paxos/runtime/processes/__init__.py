@@ -1,0 +1,1 @@
+"""Starts and stops a process and its children. Start with ``process``."""
