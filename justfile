@@ -45,14 +45,14 @@ test-stories *args:
         trap 'exit 130' INT
         # These voters fork the test's own process, which is slow once other stories have grown it.
         code=0
-        stories tests/voters tests/service/voter || code=$?
-        stories --ignore tests/voters --ignore tests/service/voter
+        stories tests/voters tests/add_ons/service/voter || code=$?
+        stories --ignore tests/voters --ignore tests/add_ons/service/voter
         exit $code
     fi
 
 # the other stories of each add-on that a change since the last release concerns; or of those named, such as `etcd`
 test-add-ons *names:
-    .venv/bin/python -m tests.add_ons {{names}}
+    .venv/bin/python -m tests.tooling.add_ons {{names}}
 
 # all tiers together
 test-all *args:
@@ -64,7 +64,7 @@ full *part:
 
 # what `just full --since COMMIT` adds to the gate; with --list, only say what and why
 test-since *args:
-    .venv/bin/python -m tests.since {{args}}
+    .venv/bin/python -m tests.tooling.since {{args}}
 
 # run all tests, or the paths named, and record the times that decide their tiers
 times *args:
@@ -72,15 +72,15 @@ times *args:
 
 # the demo and tests of each library, with the lowest versions that pyproject.toml allows; or the tests named
 test-lowest *args:
-    .venv/bin/python -m tests.lowest {{args}}
+    .venv/bin/python -m tests.tooling.lowest {{args}}
 
 # start the four programs on the image's Python, with the image's libraries
 test-image-python:
-    .venv/bin/python -m tests.pythons programs
+    .venv/bin/python -m tests.tooling.pythons programs
 
 # the README's two commands in a fresh clone, without the gate's pins
 test-readme:
-    .venv/bin/python -m tests.pythons readme
+    .venv/bin/python -m tests.tooling.pythons readme
 
 # what must hold before anything lands (the tests apart)
 check:
@@ -88,7 +88,7 @@ check:
     .venv/bin/ruff format --check .
     .venv/bin/mypy
     .venv/bin/lint-imports --no-cache
-    .venv/bin/python -m pytest -q -p no:cacheprovider tests/test_house.py
+    .venv/bin/python -m pytest -q -p no:cacheprovider tests/tooling/test_house.py
 
 # make the sources look as `check` wants them
 fmt:
@@ -99,7 +99,7 @@ fmt:
 coverage:
     .venv/bin/coverage run -m pytest -q -p no:cacheprovider tests/core
     .venv/bin/coverage report
-    .venv/bin/coverage run --source add_ons/etcd/wire/http2 -m pytest -q -p no:cacheprovider tests/etcd/wire/http2/test_rfc.py
+    .venv/bin/coverage run --source add_ons/etcd/wire/http2 -m pytest -q -p no:cacheprovider tests/add_ons/etcd/wire/http2/test_rfc.py
     .venv/bin/coverage report
 
 # play seeds of a simulator: NAME [--seed N] [--seeds K]; without a name, list the simulators
@@ -108,7 +108,7 @@ simulate *args:
 
 # simulators, model search, fuzzing and attacks: `short` (20 minutes, for a release) or `night`; all parts, or those named
 soak form="night" *parts:
-    @.venv/bin/python -m tests.soak {{form}} {{parts}}
+    @.venv/bin/python -m tests.tooling.soak {{form}} {{parts}}
 
 # every mutant of the sources, each killed by the test named for it; --only WORD, --since COMMIT
 mutants *args:
@@ -148,12 +148,12 @@ bench-aged *args:
 
 # build wheel and source archive into dist/, install each elsewhere, and run the demo there
 dist:
-    .venv/bin/python -m tests.distribution
+    .venv/bin/python -m tests.tooling.distribution
 
 # write the parts of the manual that are made from the code, and build its site in build/manual/site
 docs:
-    .venv/bin/python -m tests.generated
-    .venv/bin/python -m tests.website
+    .venv/bin/python -m tests.tooling.manual.generated
+    .venv/bin/python -m tests.tooling.manual.website
 
 # the same, and serve the site on this machine until Ctrl-C
 site port="8000": docs

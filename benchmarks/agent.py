@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.processes import START_S, cpu_s, memory_mib, own_mib, tree
-from tests.waiting import until
+from tests.helpers.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from benchmarks.links.__main__ import UNSHARE
-from tests.releases import LAST, ROOT, VERSIONS, check_out, environment_of
+from tests.helpers.releases import LAST, ROOT, VERSIONS, check_out, environment_of
 
 Figures = dict[str, object]
 COMMITS = {"last": LAST, **VERSIONS}

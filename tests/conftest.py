@@ -12,7 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.tiers import FixtureClock, TimeRecorder, extend_time_limits, has_quick_tests, mark_tiers
+from tests.tooling.tiers import (
+    FixtureClock,
+    TimeRecorder,
+    extend_time_limits,
+    has_quick_tests,
+    mark_tiers,
+)
 
 pytest_plugins = ["trex_paxos.testing.plugin"]  # also where its entry point is not installed
 

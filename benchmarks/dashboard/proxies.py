@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.e2e.docs.proxy_site import NUMBERS, PROXIES, RELOADED, Site, failed, open_site, state_of
-from tests.waiting import SOON_S, until
+from tests.helpers.waiting import SOON_S, until
 from trex_paxos import connect_blocking
 from trex_paxos.client import BlockingClient
 

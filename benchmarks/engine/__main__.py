@@ -32,7 +32,7 @@ from benchmarks.engine import size, syncobj, voter
 from benchmarks.engine.group import Program
 from benchmarks.engine.speed import Figures, turn_of_arrivals, turn_of_library
 from benchmarks.engine.work import CALLERS
-from tests.releases import VERSIONS, check_out
+from tests.helpers.releases import VERSIONS, check_out
 
 ENGINES = ("engine", "default", "0.7.0")
 SYSTEMS = (*ENGINES, "pysyncobj")

@@ -8,7 +8,7 @@ from pathlib import Path
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from benchmarks.crowd.cluster import FOLDER, Cluster
-from tests.outside import CLIENTS, DAY_S, SERVERS, authority, new_key
+from tests.helpers.outside import CLIENTS, DAY_S, SERVERS, authority, new_key
 
 DOMAIN = "web.example.com"
 CLUSTERS_OWN = FOLDER / "credentials/listener"

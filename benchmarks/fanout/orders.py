@@ -23,7 +23,7 @@ from typing import Protocol
 import msgspec
 
 from benchmarks.fleet.machines import Host
-from tests.releases import ROOT
+from tests.helpers.releases import ROOT
 
 
 def offer_a_quick_curve() -> None:

@@ -17,7 +17,7 @@ from benchmarks.fanout.orders import order
 from benchmarks.fanout.stage import SMALL_BYTES, Stage
 from benchmarks.fleet.machines import Host, run
 from benchmarks.links.network import BUFFER, sent_bytes
-from tests.releases import ROOT
+from tests.helpers.releases import ROOT
 from trex_paxos import connect
 from trex_paxos.voters import Client, TrexError
 

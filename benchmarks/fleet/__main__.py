@@ -29,8 +29,8 @@ from benchmarks.fleet.rest import at_rest
 from benchmarks.fleet.router import Router
 from benchmarks.fleet.server_days import SERVER_DAYS
 from benchmarks.fleet.servers import Site
-from tests import releases
-from tests.releases import ROOT, check_out, environment_of
+from tests.helpers import releases
+from tests.helpers.releases import ROOT, check_out, environment_of
 from trex_paxos.listeners import BlockingListener
 
 RELEASED: Final = "0.6.0"

@@ -52,7 +52,7 @@ from benchmarks.links.disks import make_disks
 from benchmarks.links.network import make_hosts
 from benchmarks.links.stage import Figures, Stage
 from benchmarks.links.systems import Engines, Etcd, Voters
-from tests.releases import LAST, ROOT, VERSIONS, check_out, environment_of, versions_from
+from tests.helpers.releases import LAST, ROOT, VERSIONS, check_out, environment_of, versions_from
 
 UNSHARE = ("unshare", "--net", "--pid", "--mount-proc", "--kill-child")
 """When the first process of these namespaces ends, the kernel ends all others."""

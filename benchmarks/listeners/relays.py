@@ -28,7 +28,7 @@ import anyio.to_thread
 
 import trex_paxos.core.stream.roster
 import trex_paxos.listeners.source.forwarding
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.listeners.carrier import Carrier, source_of
 from tests.listeners.workload import put
 from trex_paxos.core.cluster import ClusterConfig

@@ -18,7 +18,7 @@ from benchmarks.agent import HOST, ask, consul
 from benchmarks.lookups.common import every, report, start_agent
 from benchmarks.processes import START_S, cpu_s, resident_mib, tree
 from tests.agent.dns.asking import connected, framed, lookup, query, read_frame
-from tests.waiting import until
+from tests.helpers.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster

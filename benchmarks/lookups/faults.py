@@ -19,9 +19,9 @@ import dns.exception
 from benchmarks.lookups.common import every, report, start_agent
 from benchmarks.processes import START_S
 from tests.agent.dns.asking import lookup
-from tests.command import trex
 from tests.e2e.docs.dns_site import proxy, served_by, web_server
-from tests.waiting import until
+from tests.helpers.command import trex
+from tests.helpers.waiting import until
 from trex_paxos import connect, connect_blocking
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster

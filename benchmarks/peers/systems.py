@@ -15,7 +15,7 @@ from typing import Protocol, TypeVar
 import anyio
 
 from benchmarks.processes import tree
-from tests.releases import LAST, check_out, environment_of
+from tests.helpers.releases import LAST, check_out, environment_of
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard.local import LocalCluster

@@ -35,8 +35,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
+from tests.helpers.network import ip
 from tests.linear.hosts import Hosts
-from tests.network import ip
 from trex_paxos import connect_blocking
 from trex_paxos.client.blocking import BlockingClient
 from trex_paxos.dashboard.local import LocalCluster

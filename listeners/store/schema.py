@@ -1,7 +1,7 @@
 """Defines the tables, views and macros in a listener's DuckDB file, and the SQL that fills them.
 
 This module only builds the statements and rows, and ``database`` runs them. docs/sql.md describes
-each public table and column, using the descriptions in tests/sql_tables.py.
+each public table and column, using the descriptions in tests/tooling/manual/sql_tables.py.
 
 How the schema is organized:
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from tests.adversary.arena import WINDOW_DATAGRAMS, Violation, open_arena
 from tests.adversary.hostile import DRAWN, KINDS, OUTSIDE, STREAM, Window
-from tests.credentials import on_stream
+from tests.helpers.credentials import on_stream
 from tests.voters.here import SOON_S
 from trex_paxos.core.wire.crypto import PeerOpener, ReplayWindow
 from trex_paxos.core.wire.frames import Identity, decode_stream, encode_body

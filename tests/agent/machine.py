@@ -12,8 +12,8 @@ from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from tests.command import Ran
-from tests.waiting import SOON_S, until
+from tests.helpers.command import Ran
+from tests.helpers.waiting import SOON_S, until
 from trex_paxos.admin.ports import PortBlock
 
 

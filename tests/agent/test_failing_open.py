@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.command import Ran
-from tests.dashboard.tui.services import services
-from tests.dashboard.tui.staging import after
-from tests.member_conditions import marked
+from tests.dashboard.services import services
+from tests.dashboard.staging import after
+from tests.helpers.command import Ran
+from tests.helpers.member_conditions import marked
 from trex_paxos.agent.failing_open import rings_opened
 from trex_paxos.core.metadata.state import EMPTY
 

@@ -7,7 +7,7 @@ import socket
 import pytest
 from typer.main import get_command
 
-from tests.command import ROOT, Ran, app
+from tests.helpers.command import ROOT, Ran, app
 from trex_paxos.agent.reading import read_settings
 from trex_paxos.agent.settings import FileTable, MemberTable
 

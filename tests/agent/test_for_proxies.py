@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from tests.readme import README
+from tests.helpers.readme import README
 from trex_paxos.agent.reading import guess_name, read_settings
 from trex_paxos.core.cluster import ConfigError
 

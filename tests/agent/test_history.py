@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.command import Ran
+from tests.helpers.command import Ran
 from trex_paxos.agent.reading import read_settings
 from trex_paxos.listeners.options import ListenerOptions, store_limits
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import anyio
 import pytest
 
-from tests.hung_disk import hanging
-from tests.waiting import until, until_async
+from tests.helpers.hung_disk import hanging
+from tests.helpers.waiting import until, until_async
 from trex_paxos.agent.following import Problems
 from trex_paxos.agent.life import Agent
 from trex_paxos.agent.members import Members

@@ -1,6 +1,6 @@
 """A careful reload, after a file has got a name that the agent ignores."""
 
-from tests.command import Ran
+from tests.helpers.command import Ran
 
 STRICT = "--fail-on-warning"
 

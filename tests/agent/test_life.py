@@ -6,7 +6,7 @@ import socket
 from pathlib import Path
 
 from tests.agent.machine import request
-from tests.command import Ran, trex
+from tests.helpers.command import Ran, trex
 from trex_paxos.core.metadata.members.conditions import condition_of
 
 

@@ -6,7 +6,7 @@ import stat
 import pytest
 
 from tests.agent.machine import request
-from tests.command import Ran
+from tests.helpers.command import Ran
 
 
 def test_only_its_owner_can_change_the_folder_of_marks(run_dir):

@@ -1,6 +1,6 @@
 """What ``trex agent status`` shows."""
 
-from tests.command import Ran
+from tests.helpers.command import Ran
 from trex_paxos.agent import control
 
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.command import Ran
 from tests.e2e.docs.fleet_site import SERVER_UNIT, command_of
+from tests.helpers.command import Ran
 from trex_paxos.agent import control
 from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.serving import is_suspect

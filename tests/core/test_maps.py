@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.releases import install_immutables
+from tests.helpers.releases import install_immutables
 from trex_paxos.core import maps
 
 FOLDER = Path(__file__).parent

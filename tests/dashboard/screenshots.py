@@ -12,7 +12,7 @@ from pathlib import Path
 import anyio
 
 from tests.dashboard.record import START_S, Stage, lagging
-from tests.dashboard.tui.services import SICK, dashboard, services
+from tests.dashboard.services import SICK, dashboard, services
 from trex_paxos import connect, read_cluster
 from trex_paxos.dashboard.app import DashApp
 from trex_paxos.dashboard.feed import open_feed

@@ -20,10 +20,10 @@ from typing import NamedTuple
 import anyio
 import msgspec
 
-from tests.etcd.here import endpoint_of
+from tests.add_ons.etcd.here import endpoint_of
+from tests.helpers.outside import Made, authority, rule_for
+from tests.helpers.waiting import until_async
 from tests.listeners.web import Web, listening
-from tests.outside import Made, authority, rule_for
-from tests.waiting import until_async
 from trex_paxos.admin.authority import read_authority
 from trex_paxos.core.access import Grant
 from trex_paxos.core.access.outside import RULE_PREFIX, Rule, rule_keys_in, rule_text

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from tests.doors.sites import PATIENT_S, open_site
-from tests.outside import DAY_S, authority
-from tests.waiting import until_async
+from tests.helpers.outside import DAY_S, authority
+from tests.helpers.waiting import until_async
 from trex_paxos import connect
 from trex_paxos.client.driver import driver, renewal
 from trex_paxos.core.cluster import ConfigError

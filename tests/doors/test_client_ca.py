@@ -5,11 +5,11 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from tests.command import Ran
+from tests.add_ons.etcd.processes import SOON_S, cluster, event, ports  # noqa: F401
 from tests.doors.sites import HOST, context_of
-from tests.etcd.processes import SOON_S, cluster, event, ports  # noqa: F401
-from tests.outside import authority
-from tests.waiting import until
+from tests.helpers.command import Ran
+from tests.helpers.outside import authority
+from tests.helpers.waiting import until
 from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.local import LocalCluster
 

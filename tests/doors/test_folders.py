@@ -7,7 +7,7 @@ import ssl
 import pytest
 from cryptography import x509
 
-from tests.outside import authority, rule_for
+from tests.helpers.outside import authority, rule_for
 from trex_paxos.admin.cluster_init import init_cluster
 from trex_paxos.core.access.outside import SHUT_OUT_PREFIX, OutsideRules, RuleKeys, rule_text
 from trex_paxos.core.access.outside_certificates import certificates_of

@@ -13,8 +13,8 @@ import pytest
 from msgspec.structs import replace
 
 from tests.doors.sites import HOST, PATIENT_S, Site, Visit, ask, has_ended, open_site, relay_port
-from tests.outside import authority
-from tests.waiting import until_async
+from tests.helpers.outside import authority
+from tests.helpers.waiting import until_async
 from trex_paxos import open_listener
 from trex_paxos.core.access.outside import RULE_PREFIX, SHUT_OUT_PREFIX
 from trex_paxos.core.wire.frames import Identity

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.outside import authority
+from tests.helpers.outside import authority
+from tests.helpers.waiting import until_async
 from tests.voters.cut_clients import SOON_S, close_client_port, trio  # noqa: F401
-from tests.waiting import until_async
 from trex_paxos.client.driver.connection import _LinkLost
 from trex_paxos.core.access import REVOKED_KEY, ROLES, Grant
 from trex_paxos.core.access.outside import RULE_PREFIX, SHUT_OUT_PREFIX, rule_text

@@ -6,7 +6,7 @@ import pytest
 
 from tests.doors.sites import open_site
 from tests.doors.test_taking_away import NO_AUTHORITY
-from tests.outside import authority, rule_for
+from tests.helpers.outside import authority, rule_for
 from trex_paxos.core.access.outside import mark_of
 
 WEB, WEB_1 = "*.web.example.com", "web-1.web.example.com"

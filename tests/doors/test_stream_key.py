@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from tests.doors.sites import PATIENT_S, Site, Visit, ask
-from tests.outside import authority, rule_for
-from tests.waiting import until_async
+from tests.helpers.outside import authority, rule_for
+from tests.helpers.waiting import until_async
 from trex_paxos.core.access import REVOKED_KEY, Grant
 from trex_paxos.core.access.outside import RULE_PREFIX, SHUT_OUT_PREFIX, rule_text
 from trex_paxos.core.access.vouching import vouched

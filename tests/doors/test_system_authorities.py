@@ -9,9 +9,9 @@ from cryptography import x509
 from msgspec.structs import replace
 
 from tests.doors.sites import HOST, PATIENT_S, context_of, open_site
+from tests.helpers.outside import authority, trust_everywhere
+from tests.helpers.stream_server import StreamServer
 from tests.listeners.web import Web, listening
-from tests.outside import authority, trust_everywhere
-from tests.stream_server import StreamServer
 from trex_paxos.client.driver.connection import _link_at, _LinkLost
 from trex_paxos.client.watch.addresses import PortDialer, addresses_of
 from trex_paxos.core.access import Grant, uri_of

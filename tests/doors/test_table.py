@@ -13,9 +13,9 @@ from cryptography import x509
 from msgspec.structs import replace
 
 from tests.doors.sites import HOST, PATIENT_S, Site, Visit, context_of, open_site
-from tests.outside import CLIENTS, authority, new_key, rule_for
-from tests.stream_server import StreamServer
-from tests.waiting import until_async
+from tests.helpers.outside import CLIENTS, authority, new_key, rule_for
+from tests.helpers.stream_server import StreamServer
+from tests.helpers.waiting import until_async
 from trex_paxos import connect, open_listener
 from trex_paxos.client.driver.connection import ask_voter
 from trex_paxos.client.watch.addresses import PortAddress, PortDialer

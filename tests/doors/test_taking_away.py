@@ -9,11 +9,11 @@ import httpx
 import pytest
 from cryptography import x509
 
-from tests.command import Ran
+from tests.add_ons.etcd.processes import SOON_S, client, cluster, event, ports, start  # noqa: F401
 from tests.doors.sites import HOST, open_site
-from tests.etcd.processes import SOON_S, client, cluster, event, ports, start  # noqa: F401
-from tests.outside import authority
-from tests.waiting import until
+from tests.helpers.command import Ran
+from tests.helpers.outside import authority
+from tests.helpers.waiting import until
 from trex_paxos.core.access import Grant
 from trex_paxos.core.access.outside import SHUT_OUT_PREFIX
 

@@ -7,7 +7,7 @@ import pytest
 from benchmarks.aged.clusters import Size, build, working_copy
 from benchmarks.aged.measure import Cluster, measure
 from benchmarks.apart import code_of
-from tests.waiting import until
+from tests.helpers.waiting import until
 from trex_paxos import open_listener_blocking
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(900)]

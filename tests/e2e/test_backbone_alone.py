@@ -15,8 +15,8 @@ import pytest
 
 import trex_paxos
 from tests.e2e.terminal import Terminal
-from tests.readme import blocks, follow_the_ring
-from tests.waiting import until
+from tests.helpers.readme import blocks, follow_the_ring
+from tests.helpers.waiting import until
 from trex_paxos.add_ons import FEATURES
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.access import Grant

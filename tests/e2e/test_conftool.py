@@ -10,8 +10,8 @@ import anyio
 import pytest
 
 from benchmarks.recorded import replayed, stored
-from tests.command import TREX
 from tests.e2e.harness import Child, LocalCluster, config_of
+from tests.helpers.command import TREX
 from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.metadata.commands import ConfigGet, encode_question
 from trex_paxos.listeners.sql.unix_socket import query_socket

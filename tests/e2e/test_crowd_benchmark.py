@@ -10,7 +10,7 @@ import pytest
 
 from benchmarks.crowd.__main__ import ratios
 from benchmarks.links.__main__ import UNSHARE
-from tests.command import run
+from tests.helpers.command import run
 
 
 def rest(release, holders, cores):

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.command import TREX, trex
 from tests.e2e.harness import MARK, Child, marked_processes, wait_until_gone
+from tests.helpers.command import TREX, trex
 from trex_paxos.cli.demo.scenario import _way
 from trex_paxos.listeners.reads import ListenerStatus
 

@@ -16,9 +16,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.command import TREX, trex
 from tests.e2e.harness import MARK, Child, marked_processes, wait_until_gone
-from tests.readme import README, run_block
+from tests.helpers.command import TREX, trex
+from tests.helpers.readme import README, run_block
 from trex_paxos import connect_blocking
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.cli.dev.folder import DRAFT_FILE, MARK_FILE, kept_folder

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import json
 
-from tests.command import run
+from tests.helpers.command import run
 
 
 def test_each_part_measures_the_engine():

@@ -11,7 +11,7 @@ import pytest
 from benchmarks.fanout.orders import Row
 from benchmarks.fanout.stage import Write, delays
 from benchmarks.links.__main__ import UNSHARE
-from tests.command import run
+from tests.helpers.command import run
 from trex_paxos.voters.archive.stream_relay import FOLLOWERS_MAX
 
 

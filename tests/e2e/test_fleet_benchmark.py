@@ -10,7 +10,7 @@ import pytest
 
 from benchmarks.fleet.__main__ import UNSHARE
 from benchmarks.fleet.router import Record, largest_share
-from tests.command import run
+from tests.helpers.command import run
 
 
 def test_a_change_counts_also_if_it_is_undone():

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.command import run
+from tests.helpers.command import run
 
 
 @pytest.mark.full

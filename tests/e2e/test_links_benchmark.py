@@ -10,7 +10,7 @@ import pytest
 
 from benchmarks.links.__main__ import UNSHARE, medians, ratios
 from benchmarks.links.load import Sample, longest_pause_s, normal_after_s
-from tests.command import run
+from tests.helpers.command import run
 
 
 def one_each_second(*times_s):

@@ -10,7 +10,7 @@ import pytest
 from benchmarks.peers.__main__ import ratios
 from benchmarks.peers.systems import LastRelease, Trex
 from benchmarks.peers.turns import Load, LoadError, write_in_turns
-from tests.releases import VERSIONS
+from tests.helpers.releases import VERSIONS
 
 pytestmark = pytest.mark.e2e
 TURN_S = 0.1

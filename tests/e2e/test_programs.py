@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.e2e.terminal import Terminal
-from tests.waiting import until
+from tests.helpers.waiting import until
 
 BIN = Path(sys.executable).parent
 PATIENCE_S = 120

@@ -8,7 +8,7 @@ import pytest
 
 from tests.engine.tcp_site import Site, open_sockets
 from tests.engine.test_faults import Service
-from tests.waiting import SOON_S, until_async
+from tests.helpers.waiting import SOON_S, until_async
 from trex_paxos.admin.ports import PortBlock
 
 

@@ -8,8 +8,8 @@ from functools import partial
 import pytest
 
 from tests.core.engine.group import CLUSTER, Tape
-from tests.stream_server import StreamServer
-from tests.waiting import SOON_S, until_async
+from tests.helpers.stream_server import StreamServer
+from tests.helpers.waiting import SOON_S, until_async
 from trex_paxos.engine import FileStorage, TcpNetwork, format_storage, open_engine
 
 KEY, OTHER_KEY = "k" * 32, "o" * 32

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from tests.core.engine.group import CLUSTER, Tape
-from tests.waiting import SOON_S
+from tests.helpers.waiting import SOON_S
 from trex_paxos.engine import (
     FileStorage,
     MemoryNetwork,

@@ -6,7 +6,7 @@ import pytest
 
 from tests.core.engine.group import CLUSTER
 from tests.engine.test_open_engine import cluster
-from tests.waiting import SOON_S
+from tests.helpers.waiting import SOON_S
 from trex_paxos.core.engine.messages import (
     ENVELOPE_BYTES,
     FOUNDED,

@@ -14,7 +14,7 @@ import pytest
 from tests.conftest import ROOT
 from tests.core.engine.group import Tape
 from tests.engine.test_open_engine import TICK_S, Storage
-from tests.waiting import SOON_S, until
+from tests.helpers.waiting import SOON_S, until
 from trex_paxos.engine import (
     EngineFailedError,
     EngineStorageError,

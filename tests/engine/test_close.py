@@ -15,7 +15,7 @@ from tests.core.engine.test_deploys import Changed, reports, with_commands
 from tests.engine import test_blocking
 from tests.engine.test_guide import snippet
 from tests.engine.test_open_engine import TICK_S, Network, Storage, alone, assert_in_use
-from tests.waiting import SOON_S, until, until_async
+from tests.helpers.waiting import SOON_S, until, until_async
 from trex_paxos.engine import (
     EngineFailedError,
     EngineStorageError,

@@ -17,9 +17,9 @@ from uuid import uuid4
 
 import pytest
 
+from tests.helpers.waiting import SOON_S, until
 from tests.linear.checker import NotLinearizable, Register, judge
 from tests.linear.history import History
-from tests.waiting import SOON_S, until
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child
 from trex_paxos.engine import FileStorage, format_storage

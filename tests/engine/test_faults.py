@@ -17,9 +17,9 @@ from nacl.exceptions import CryptoError
 from nacl.secret import SecretBox
 
 from tests.conftest import ROOT
+from tests.helpers.waiting import SOON_S, until
 from tests.linear.checker import NotLinearizable, blind, judge
 from tests.linear.history import History
-from tests.waiting import SOON_S, until
 from trex_paxos.core.engine.messages import open_envelope
 from trex_paxos.core.wire.frames import Channel, Identity, unframe
 from trex_paxos.core.wire.messages import Accepted

@@ -14,7 +14,7 @@ import pytest
 
 from tests.adversary.journal import byte_cases, sector_cases
 from tests.core.engine.group import CLUSTER, Tape
-from tests.waiting import SOON_S
+from tests.helpers.waiting import SOON_S
 from trex_paxos.engine import (
     EngineStorageError,
     FileStorage,

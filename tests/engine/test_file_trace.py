@@ -10,7 +10,7 @@ import pytest
 
 from tests.conftest import ROOT
 from tests.core.engine.group import CLUSTER, opened
-from tests.waiting import SOON_S
+from tests.helpers.waiting import SOON_S
 from trex_paxos.core.wire.frames import Channel, unframe
 from trex_paxos.core.wire.messages import Accepted
 

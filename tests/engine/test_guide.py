@@ -16,8 +16,8 @@ import pytest
 
 from tests.conftest import ROOT
 from tests.core.engine.group import Group, Tape, replayed
-from tests.postgres import needs_postgres, postgres
-from tests.readme import blocks, run_block
+from tests.helpers.postgres import needs_postgres, postgres
+from tests.helpers.readme import blocks, run_block
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.engine import (
     Engine,

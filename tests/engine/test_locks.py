@@ -12,7 +12,7 @@ from uuid import uuid4
 import pytest
 
 from tests.engine.test_guide import EXAMPLES, snippet
-from tests.waiting import SOON_S
+from tests.helpers.waiting import SOON_S
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.engine import FileStorage, format_storage
 

@@ -9,8 +9,8 @@ import pytest
 from tests.conftest import ROOT
 from tests.core.engine.group import CLUSTER, Tape
 from tests.engine.test_open_engine import TICK_S, Storage, alone
-from tests.postgres import needs_postgres, postgres
-from tests.waiting import SOON_S, until_async
+from tests.helpers.postgres import needs_postgres, postgres
+from tests.helpers.waiting import SOON_S, until_async
 from trex_paxos.engine import (
     EngineFailedError,
     EngineStorageError,

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.core.engine.group import CLUSTER, MIB, Tape
-from tests.waiting import SOON_S, until_async
+from tests.helpers.waiting import SOON_S, until_async
 from trex_paxos.engine import (
     EngineFailedError,
     EngineStorageError,

@@ -12,7 +12,7 @@ import pytest
 
 from tests.core.engine.group import CLUSTER, MIB, Tape
 from tests.engine.test_open_engine import TICK_S, Network, Storage
-from tests.waiting import SOON_S, until_async
+from tests.helpers.waiting import SOON_S, until_async
 from trex_paxos.engine import (
     FileStorage,
     MemoryNetwork,

@@ -11,7 +11,7 @@ from uuid import uuid4
 import pytest
 
 from tests.engine.test_faults import PROGRAM, VOTERS
-from tests.waiting import SOON_S
+from tests.helpers.waiting import SOON_S
 
 pytestmark = pytest.mark.e2e
 

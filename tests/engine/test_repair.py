@@ -9,7 +9,7 @@ from tests.core.engine.group import CLUSTER, founded_from
 from tests.core.engine.test_marks import Noisy, diverged
 from tests.engine.test_guide import GUIDE
 from tests.engine.test_open_engine import Storage
-from tests.waiting import SOON_S, until
+from tests.helpers.waiting import SOON_S, until
 from trex_paxos.core.engine.records import read_records
 from trex_paxos.engine import MemoryNetwork, first_records, open_engine_blocking
 

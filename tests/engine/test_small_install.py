@@ -15,8 +15,8 @@ from packaging.utils import parse_wheel_filename
 from packaging.version import Version
 
 from tests.conftest import ROOT
-from tests.readme import run_block
-from tests.waiting import SOON_S
+from tests.helpers.readme import run_block
+from tests.helpers.waiting import SOON_S
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child
 from trex_paxos.version import VERSION

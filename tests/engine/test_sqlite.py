@@ -11,7 +11,7 @@ import pytest
 
 from tests.conftest import ROOT
 from tests.core.engine.group import CLUSTER, Tape, founded_from
-from tests.waiting import SOON_S
+from tests.helpers.waiting import SOON_S
 from trex_paxos.engine import (
     EngineStorageError,
     MemoryNetwork,

@@ -9,8 +9,8 @@ import pytest
 
 from tests.core.engine.group import CLUSTER, Tape
 from tests.engine.tcp_site import KEY, OTHER_KEY, VOTERS, passes
-from tests.network import own_network
-from tests.waiting import until_async
+from tests.helpers.network import own_network
+from tests.helpers.waiting import until_async
 from trex_paxos.engine import (
     FileStorage,
     SqliteStorage,

@@ -11,7 +11,7 @@ import pytest
 
 from tests.conftest import ROOT
 from tests.engine.tcp_site import KEY, on_both_loops, passes, received
-from tests.stream_server import StreamServer
+from tests.helpers.stream_server import StreamServer
 from trex_paxos.engine import MESSAGE_BYTES_MAX
 from trex_paxos.engine.connection import Frames
 from trex_paxos.engine.shared_key import _derived, _forms, contexts

@@ -21,9 +21,9 @@ from tests.engine.tcp_site import (
     passes_in_the_end,
     received,
 )
-from tests.network import ip, own_network
-from tests.stream_server import StreamServer
-from tests.waiting import SOON_S, until_async
+from tests.helpers.network import ip, own_network
+from tests.helpers.stream_server import StreamServer
+from tests.helpers.waiting import SOON_S, until_async
 from trex_paxos.engine import MESSAGE_BYTES_MAX, TcpNetwork, TrexError, connection
 from trex_paxos.runtime.net import resolver
 

@@ -7,8 +7,8 @@ import pytest
 
 from tests.core.engine.group import CLUSTER, Tape
 from tests.engine.tcp_site import KEY, OTHER_KEY, VOTERS, on_both_loops, passes
-from tests.stream_server import StreamServer
-from tests.waiting import until_async
+from tests.helpers.stream_server import StreamServer
+from tests.helpers.waiting import until_async
 from trex_paxos.engine import (
     EngineStorageError,
     FileStorage,

@@ -6,7 +6,7 @@ import pytest
 
 from tests.core.engine.group import CLUSTER, Tape
 from tests.engine.tcp_site import KEY, TICK_S, VOTERS, link_of, passes, received
-from tests.waiting import SOON_S, until_async
+from tests.helpers.waiting import SOON_S, until_async
 from trex_paxos.core.wire.frames import Channel, Identity, frame
 from trex_paxos.engine import (
     FileStorage,

@@ -22,9 +22,9 @@ from tests.engine.tcp_site import (
     passes_in_the_end,
     say_until_closed,
 )
-from tests.outside import authority, trust_everywhere
-from tests.stream_server import StreamServer
-from tests.waiting import SOON_S, until_async
+from tests.helpers.outside import authority, trust_everywhere
+from tests.helpers.stream_server import StreamServer
+from tests.helpers.waiting import SOON_S, until_async
 from trex_paxos.engine import connection, tcp
 from trex_paxos.engine.shared_key import contexts
 

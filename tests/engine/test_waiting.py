@@ -9,7 +9,7 @@ import pytest
 from tests.core.engine.group import Tape, serving
 from tests.engine import test_blocking
 from tests.engine.test_open_engine import TICK_S, Storage, alone
-from tests.waiting import SOON_S
+from tests.helpers.waiting import SOON_S
 from trex_paxos.engine import (
     EngineFailedError,
     MemoryNetwork,

@@ -18,8 +18,8 @@ import pytest
 
 from tests.core.engine.group import replayed
 from tests.engine.test_guide import GUIDE, snippet
-from tests.readme import blocks
-from tests.waiting import SOON_S, until
+from tests.helpers.readme import blocks
+from tests.helpers.waiting import SOON_S, until
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.engine.records import read_records
 from trex_paxos.core.snapshot import decode_snapshot

@@ -23,8 +23,8 @@ import anyio
 import anyio.to_thread
 import grpc
 
+from tests.add_ons.etcd.here import method_named
 from tests.e2e.harness import config_of, wait_until_gone
-from tests.etcd.here import method_named
 from tests.linear import nemesis
 from tests.linear.checker import judge
 from tests.linear.history import ABSENT, Op

@@ -12,7 +12,7 @@ from pathlib import Path
 import anyio
 from anyio.streams.text import TextReceiveStream
 
-from tests.credentials import folder as folder_of
+from tests.helpers.credentials import folder as folder_of
 from tests.listeners.backbone import Backbone
 
 DEADLINE_S = 60

@@ -2,9 +2,9 @@
 
 import pytest
 
+from tests.helpers.waiting import until_async
 from tests.listeners.backbone import DEADLINE_S, cluster, following
 from tests.listeners.workload import put
-from tests.waiting import until_async
 from trex_paxos.listeners.listener import replica_of, report_files
 from trex_paxos.listeners.reports import Reports
 

@@ -4,10 +4,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 from anyio.to_thread import run_sync
 
+from tests.helpers.waiting import until
 from tests.listeners.backbone import DEADLINE_S, backbone
 from tests.listeners.test_memory_reads import threaded
 from tests.listeners.workload import engine, put
-from tests.waiting import until
 from trex_paxos.core.metadata.commands import MemberJoin
 from trex_paxos.listeners import ListenerStoppedError
 from trex_paxos.voters import Unavailable

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.command import run
+from tests.helpers.command import run
 
 PROGRAM = """
 from typing import assert_type

@@ -8,14 +8,14 @@ import sys
 
 import pytest
 
+from tests.helpers.releases import VERSIONS, check_out, environment_of
+from tests.helpers.waiting import until_async
+from tests.helpers.work import Work
 from tests.listeners import ring_history
 from tests.listeners.backbone import DEADLINE_S, backbone, cluster, following
 from tests.listeners.held_builds import HeldBuilds
 from tests.listeners.test_memory_reads import commit
 from tests.listeners.workload import engine, put
-from tests.releases import VERSIONS, check_out, environment_of
-from tests.waiting import until_async
-from tests.work import Work
 from trex_paxos.core.metadata.commands import (
     Change,
     ConfigDelete,

@@ -14,7 +14,7 @@ import httpx
 import pytest
 from anyio.to_thread import run_sync
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.listeners.backbone import BALLOT, DEADLINE_S, QUICK, backbone, cluster, following
 from tests.listeners.processes import listener_process, sql_socket
 from tests.listeners.web import Web, becomes

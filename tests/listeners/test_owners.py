@@ -5,7 +5,7 @@ from __future__ import annotations
 import anyio.to_thread
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.listeners.backbone import DEADLINE_S, QUICK, backbone, following  # noqa: F401
 from tests.listeners.nodes import BackboneFeed
 from trex_paxos.core.metadata.commands import ConfigPut, MemberJoin, MemberUpdate

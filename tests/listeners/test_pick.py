@@ -11,11 +11,11 @@ import pytest
 from anyio.to_thread import run_sync
 from msgspec.structs import replace
 
+from tests.helpers.waiting import until
+from tests.helpers.work import Work
 from tests.listeners.backbone import DEADLINE_S, QUICK, backbone, following
 from tests.listeners.test_memory_reads import commit, threaded
 from tests.listeners.workload import cut_snapshot, engine, put
-from tests.waiting import until
-from tests.work import Work
 from trex_paxos.core.metadata.commands import (
     ConfigDelete,
     LevelRaise,

@@ -10,9 +10,9 @@ import anyio.to_thread
 import msgspec
 import pytest
 
-from tests.command import Ran
 from tests.e2e.harness import config_of
-from tests.stream_server import StreamServer
+from tests.helpers.command import Ran
+from tests.helpers.stream_server import StreamServer
 from trex_paxos.client import connect
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import (

@@ -7,7 +7,7 @@ import tempfile
 import pytest
 from msgspec.structs import replace
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.listeners.backbone import BALLOT, DEADLINE_S, DIGEST, cluster, following
 from tests.listeners.workload import cut_snapshot, put
 from trex_paxos.core.wire.messages import StreamTip

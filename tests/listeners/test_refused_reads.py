@@ -10,7 +10,7 @@ import pytest
 from anyio.to_thread import run_sync
 from msgspec.structs import replace
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.listeners.backbone import DEADLINE_S, QUICK, backbone, cluster, following
 from tests.listeners.test_memory_reads import commit, mounted
 from tests.listeners.workload import engine, put

@@ -10,7 +10,7 @@ from functools import partial
 import anyio
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.listeners.backbone import Backbone, make_cluster
 from tests.listeners.workload import put, workload
 from trex_paxos.core.cluster import ConfigError

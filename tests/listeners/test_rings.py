@@ -6,7 +6,7 @@ import anyio
 import anyio.to_thread
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.listeners.backbone import DEADLINE_S, QUICK, backbone, following  # noqa: F401
 from tests.listeners.workload import (
     cut_snapshot,

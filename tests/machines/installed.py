@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.runbooks.operating import blocks_in, section
+from tests.helpers.readme import README, blocks
+from tests.helpers.waiting import until
 from tests.machines.debian import OWN, PYTHON, Machines, open_machines, wheelhouse, why_not
-from tests.readme import README, blocks
-from tests.waiting import until
 
 *INSTALL, UPGRADE = blocks("sh", README.parent / "docs" / "install.md")
 VOTERS_ONLY = INSTALL[:3]

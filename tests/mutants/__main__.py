@@ -17,10 +17,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from queue import SimpleQueue
 
-from tests.changes import Changes, UnknownChangesError
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.changed import changed_mutants
 from tests.mutants.tree import ROOT, EditError, Mutant, Tree, Verdict, is_of, mutated
+from tests.tooling.changes import Changes, UnknownChangesError
 
 
 def main() -> int:

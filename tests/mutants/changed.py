@@ -8,8 +8,8 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
-from tests.changes import Changes
 from tests.mutants.tree import Mutant
+from tests.tooling.changes import Changes
 
 CATALOGUE = "tests/mutants/catalogue/"
 JUDGES = ("tests/mutants/judge.py", "tests/mutants/tree.py")

@@ -11,9 +11,9 @@ import sys
 import tempfile
 from pathlib import Path
 
+from tests.helpers.releases import ROOT, check_out
 from tests.released import lists
 from tests.released.promise import Promise
-from tests.releases import ROOT, check_out
 
 
 def main(arguments: list[str]) -> None:

@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.releases import ROOT
+from tests.helpers.releases import ROOT
 
 LIST = Path(__file__).with_suffix(".list")
 FOLDERS = ("add_ons", "src/trex_paxos", "trex_core", "voters", "listeners", "dashboard")

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.readme import blocks
+from tests.helpers.readme import blocks
 from tests.released.survey.python_names import OURS
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ssl
 
-from tests.credentials import papers
+from tests.helpers.credentials import papers
 from tests.voters.archive.scenes import CONFIG
 from trex_paxos.runtime.http.binding import Callers, Site, proofs
 from trex_paxos.runtime.output.logs import event_of, fields_of

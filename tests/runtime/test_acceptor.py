@@ -14,12 +14,12 @@ from functools import partial
 import anyio
 import pytest
 
-from tests.credentials import papers
+from tests.helpers.credentials import papers
+from tests.helpers.waiting import until_async
 from tests.listeners.backbone import Backbone, make_cluster
 from tests.listeners.source.test_relay import relaying, trusting
 from tests.voters.archive.scenes import CONFIG, scene
 from tests.voters.here import SOON_S, some_cluster
-from tests.waiting import until_async
 from trex_paxos.core.wire.frames import Channel
 from trex_paxos.listeners.sql.unix_socket import serve_sql
 from trex_paxos.runtime.http import connection

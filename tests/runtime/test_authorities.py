@@ -16,9 +16,9 @@ from types import SimpleNamespace
 import pytest
 from cryptography import x509
 
-from tests.command import trex_user
-from tests.company import Issued, replaced
-from tests.outside import authority, rule_for
+from tests.helpers.command import trex_user
+from tests.helpers.company import Issued, replaced
+from tests.helpers.outside import authority, rule_for
 from tests.runtime.secured import OLD, client, logged, tls_of
 from tests.voters.archive.scenes import CONFIG
 from trex_paxos.core.access.outside import OutsideRules, RuleKeys, rule_text

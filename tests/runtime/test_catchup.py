@@ -9,7 +9,7 @@ from contextlib import aclosing, asynccontextmanager
 
 import pytest
 
-from tests.credentials import papers
+from tests.helpers.credentials import papers
 from tests.listeners.backbone import make_cluster
 from tests.voters.here import SOON_S
 from trex_paxos.core.cluster import ConfigError

@@ -12,13 +12,13 @@ from contextlib import closing, contextmanager, suppress
 
 import pytest
 
+from tests.agent.render.test_template import facts
+from tests.client.test_checks import result_of, sending, serving
 from tests.engine.test_blocking import Storage, alone
+from tests.helpers.waiting import until_async
 from tests.listeners.http.served import backbone, here, storing
 from tests.listeners.workload import put
-from tests.render.test_template import facts
 from tests.runtime.test_stop_iteration import in_daemon_executor, in_workers
-from tests.voters.client.test_checks import result_of, sending, serving
-from tests.waiting import until_async
 from trex_paxos import connect_blocking
 from trex_paxos.agent.render.options import RenderError
 from trex_paxos.agent.render.template import FileTemplate

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.waiting import SOON_S, until_async
+from tests.helpers.waiting import SOON_S, until_async
 from trex_paxos.runtime.output.logs import event_of, fields_of
 from trex_paxos.runtime.processes.executable import NoInterpreterError, python_executable
 from trex_paxos.runtime.processes.supervisor import Supervisor

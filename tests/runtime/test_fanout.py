@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from tests.credentials import papers
+from tests.helpers.credentials import papers
+from tests.helpers.stream_server import StreamServer
 from tests.listeners.backbone import make_cluster
-from tests.stream_server import StreamServer
 from trex_paxos.core.access import why_not_voter
 from trex_paxos.core.wire.frames import Channel, FrameError, Identity, encode_body, frame
 from trex_paxos.core.wire.messages import CARRIED_MAX, Carried, CatchupRequest, Follow

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.voters.here import some_cluster
 from trex_paxos.admin.cluster_init import cluster_file
 from trex_paxos.core.cluster import ConfigError

@@ -12,13 +12,13 @@ from functools import partial
 
 import pytest
 
-from tests.command import trex_user
-from tests.company import Issued, replaced
-from tests.credentials import folder, issue
-from tests.hung_disk import hanging
+from tests.helpers.command import trex_user
+from tests.helpers.company import Issued, replaced
+from tests.helpers.credentials import folder, issue
+from tests.helpers.hung_disk import hanging
+from tests.helpers.waiting import SOON_S, until
 from tests.runtime.secured import logged, tls_of
 from tests.voters.archive.scenes import CONFIG
-from tests.waiting import SOON_S, until
 from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.aio import disk_calls

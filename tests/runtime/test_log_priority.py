@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from tests.command import SOON_S, TREX
+from tests.helpers.command import SOON_S, TREX
 
 VOTER = TREX.with_name("trex-voter")
 LISTENER = TREX.with_name("trex-listener")

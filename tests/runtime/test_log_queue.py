@@ -9,8 +9,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.stalled_pipe import stalled_pipe
-from tests.waiting import SOON_S
+from tests.helpers.stalled_pipe import stalled_pipe
+from tests.helpers.waiting import SOON_S
 
 START = """
 import atexit, logging, os, signal, sys, threading

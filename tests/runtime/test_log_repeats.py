@@ -9,7 +9,7 @@ from collections import Counter
 
 import pytest
 
-from tests.command import run
+from tests.helpers.command import run
 from trex_paxos.runtime.output.log_repeats import AGAIN_S, BURST, FORGET_S, LINES_MAX, Line, Repeats
 
 

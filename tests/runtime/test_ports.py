@@ -13,8 +13,8 @@ import anyio
 import pytest
 from starlette.responses import Response
 
-from tests.company import AUTHORITY, certificate
-from tests.credentials import papers
+from tests.helpers.company import AUTHORITY, certificate
+from tests.helpers.credentials import papers
 from tests.runtime.secured import OLD, Elsewhere, client, logged, tls_of
 from tests.voters.archive.scenes import CONFIG
 from trex_paxos.core.cluster import ConfigError

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.helpers.waiting import until
 from tests.runtime.test_catchup import REQUEST, WHO, framed
-from tests.waiting import until
 from trex_paxos.core.wire.frames import Channel, encode_body, frame
 from trex_paxos.runtime.net import progress
 from trex_paxos.runtime.net.catchup_client import CatchupLink

@@ -9,7 +9,7 @@ import threading
 
 import pytest
 
-from tests.network import own_network
+from tests.helpers.network import own_network
 from trex_paxos.runtime.net import connecting, resolver
 from trex_paxos.runtime.net.connecting import connect_to_any
 from trex_paxos.runtime.net.resolver import (

@@ -8,7 +8,7 @@ import time
 import pytest
 from msgspec.structs import replace
 
-from tests.network import ip, make_interface, own_network
+from tests.helpers.network import ip, make_interface, own_network
 from trex_paxos.admin.cluster_init import cluster_file
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.runtime.net import resolver, sockets

@@ -11,7 +11,7 @@ import anyio
 import pytest
 
 import trex_paxos
-from tests.waiting import SOON_S
+from tests.helpers.waiting import SOON_S
 from trex_paxos.etcd.store import slices
 from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor, call_in_thread
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool

@@ -11,7 +11,7 @@ import weakref
 import anyio
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.listeners.backbone import Backbone, make_cluster
 from tests.listeners.workload import cut_snapshot, put
 from trex_paxos.listeners.listener import open_listener

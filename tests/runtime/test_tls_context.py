@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from tests.readme import run_block
+from tests.helpers.readme import run_block
 
 PROGRAM = """
 import ssl, sys, anyio, truststore

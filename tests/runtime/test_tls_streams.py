@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 from msgspec.structs import replace
 
-from tests.credentials import papers
+from tests.helpers.credentials import papers
 from tests.listeners.backbone import make_cluster
 from trex_paxos.client.driver.connection import _link_to
 from trex_paxos.runtime.net.catchup_client import connect_checked

@@ -18,7 +18,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from tests.command import trex_user
+from tests.helpers.command import trex_user
 from trex_paxos.core.access import Grant, uri_of
 from trex_paxos.runtime.http import logins, users
 from trex_paxos.runtime.http.errors import RefusedError

@@ -8,13 +8,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
+from tests.add_ons.node.simulation import events as nodes
+from tests.add_ons.partitions.simulation import scenes as partitions
 from tests.core.engine.simulation import loaded
 from tests.core.engine.simulation import world as engines
 from tests.core.engine.simulation.careless import MISTAKES
 from tests.core.engine.simulation.diverged import DivergedWorld
 from tests.core.engine.simulation.mixed import MixedWorld
-from tests.node.simulation import events as nodes
-from tests.partitions.simulation import scenes as partitions
 from tests.simulator import options
 from tests.simulator.fleets import scenes as fleets
 from tests.simulator.members import storm

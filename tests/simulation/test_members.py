@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests.partitions.simulation.network import running
+from tests.add_ons.partitions.simulation.network import running
 from tests.simulator.members import programs
 from tests.simulator.members.fleet import Fleet
 from tests.simulator.members.programs import Machine, Operator, Server

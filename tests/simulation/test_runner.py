@@ -6,14 +6,14 @@ from collections import Counter
 
 import pytest
 
-from tests import soak
 from tests.core.engine.simulation import world as engines
-from tests.releases import ROOT
+from tests.helpers.releases import ROOT
 from tests.simulate.__main__ import main
 from tests.simulate.catalogue import KNOWN, SIMULATORS, Played
 from tests.simulator import world as paxos
 from tests.simulator.overload import trial
 from tests.simulator.replica import Replica
+from tests.tooling import soak
 
 pytestmark = pytest.mark.computes
 

@@ -3,8 +3,8 @@
 import anyio
 import pytest
 
-from tests.partitions.simulation.network import running
-from tests.partitions.simulation.process import Process
+from tests.add_ons.partitions.simulation.network import running
+from tests.add_ons.partitions.simulation.process import Process
 from tests.simulator.members.fleet import Fleet
 from trex_paxos.core.request_errors import NoQuorum, Rejected
 

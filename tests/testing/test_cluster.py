@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.command import trex
+from tests.helpers.command import trex
 from tests.voters.here import SOON_S
 from trex_paxos import connect_blocking, read_cluster
 from trex_paxos.testing import cluster as in_process

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.readme import README, blocks
+from tests.helpers.readme import README, blocks
 
 PROJECT = tomllib.loads((README.parent / "pyproject.toml").read_text())["project"]
 ((NAME, PLUGIN),) = PROJECT["entry-points"]["pytest11"].items()

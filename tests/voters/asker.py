@@ -7,7 +7,7 @@ import asyncio
 import msgspec
 from msgspec.structs import replace
 
-from tests.credentials import papers
+from tests.helpers.credentials import papers
 from tests.voters.here import SOON_S
 from trex_paxos.core.metadata.commands import (
     ConfigGet,

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.doors.sites import Site
-from tests.waiting import until_async
+from tests.helpers.waiting import until_async
 from trex_paxos.client.driver.connection import _Link, _linked
 from trex_paxos.client.driver.relayed import link_through
 from trex_paxos.runtime.identity.credentials import Credentials

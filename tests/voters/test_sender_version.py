@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.voters.here import SOON_S, here
 from trex_paxos import open_driver
 from trex_paxos.version import VERSION

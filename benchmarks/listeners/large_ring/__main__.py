@@ -28,7 +28,7 @@ from benchmarks.apart import code_of
 from benchmarks.dashboard.dash import PROGRAMS, Dash, say
 from benchmarks.listeners.large_ring.probes import RING, WAIT_S, Figures
 from benchmarks.processes import cpu_s
-from tests.releases import ROOT
+from tests.helpers.releases import ROOT
 from trex_paxos import connect
 from trex_paxos.dashboard.local import LocalCluster
 

@@ -1,7 +1,7 @@
 """What is left of the old cluster, and the reasons against replacing it that both recoveries share.
 
 ``deploy/kubernetes/trex-recover`` has the same policy, and
-tests/test_recovery_policy.py checks both.
+tests/deploy/test_recovery_policy.py checks both.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ import dns.message
 import dns.query
 from msgspec.structs import replace
 
-from tests.waiting import SOON_S
+from tests.helpers.waiting import SOON_S
 from trex_paxos.agent.dns.answers import Answers
 from trex_paxos.agent.settings import DnsTable
 from trex_paxos.core.levels import RINGS_LEVEL

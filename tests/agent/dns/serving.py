@@ -5,7 +5,7 @@ from contextlib import ExitStack, closing, contextmanager
 import anyio
 from anyio.from_thread import start_blocking_portal
 
-from tests.waiting import SOON_S
+from tests.helpers.waiting import SOON_S
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.agent.dns.port import DnsPort
 from trex_paxos.agent.dns.sockets import bound

@@ -13,7 +13,7 @@ import pytest
 from tests.agent.dns.asking import connected, framed, lookup, query, read_frame
 from tests.agent.dns.test_bad_input import damaged
 from tests.agent.machine import request
-from tests.command import Ran
+from tests.helpers.command import Ran
 from trex_paxos.admin.ports import PortBlock
 
 FOUND = ["127.1.0.1"]

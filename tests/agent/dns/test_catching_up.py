@@ -4,9 +4,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from tests.helpers.waiting import until_async
 from tests.listeners.backbone import DEADLINE_S, cluster, following
 from tests.listeners.workload import cut_snapshot, put
-from tests.waiting import until_async
 from trex_paxos.agent.following import ListenerThread
 from trex_paxos.agent.reading import read_settings
 from trex_paxos.core.wire.messages import CatchupRequest

@@ -15,8 +15,8 @@ from tests.agent.dns.asking import (
     read_frame,
 )
 from tests.agent.dns.serving import serving
+from tests.helpers.waiting import until
 from tests.listeners.held_builds import HeldBuilds
-from tests.waiting import until
 from trex_paxos.agent.dns import names
 from trex_paxos.agent.dns import port as dns_port
 from trex_paxos.core.metadata.commands import ConfigDelete, ConfigPut, MemberLeave, MemberUpdate

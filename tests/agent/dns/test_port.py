@@ -19,7 +19,7 @@ from tests.agent.dns.asking import (
     read_frame,
 )
 from tests.agent.dns.serving import serving
-from tests.waiting import SOON_S, until
+from tests.helpers.waiting import SOON_S, until
 from trex_paxos.agent.dns import port as dns_port
 from trex_paxos.agent.dns.sockets import bound
 from trex_paxos.agent.settings import DnsTable

@@ -12,9 +12,9 @@ from tests.agent.dns.asking import lookup
 from tests.agent.dns.test_agent import FOUND, port, start
 from tests.agent.machine import request
 from tests.agent.test_failed_start import faults, refused, troubles
-from tests.command import Ran
-from tests.hung_disk import hanging
-from tests.waiting import SOON_S, until, until_async
+from tests.helpers.command import Ran
+from tests.helpers.hung_disk import hanging
+from tests.helpers.waiting import SOON_S, until, until_async
 from trex_paxos.agent import failed_start
 from trex_paxos.agent.reading import read_settings
 from trex_paxos.agent.store import AgentStore

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import msgspec
 
 from tests.fuzz.mutate import message, spoilt
-from tests.outside import CLIENTS, authority, new_key, rule_for
+from tests.helpers.outside import CLIENTS, authority, new_key, rule_for
 from trex_paxos.core.access.chains import ChainLink, is_signed_by
 from trex_paxos.core.access.hiding import hidings
 from trex_paxos.core.access.outside import OutsideRules, RuleKeys, parse_rule, rule_text

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from cryptography import x509
 
-from tests.outside import CLIENTS, DAY_S, SERVERS, Made, authority, new_key
+from tests.helpers.outside import CLIENTS, DAY_S, SERVERS, Made, authority, new_key
 from trex_paxos.core.access.chains import ChainLink, is_signed_by, vouched_until_s
 
 ROOT = authority("root")

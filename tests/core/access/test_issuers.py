@@ -8,7 +8,7 @@ import time
 import pytest
 from cryptography import x509
 
-from tests.outside import DAY_S, Made, authority, rule_for
+from tests.helpers.outside import DAY_S, Made, authority, rule_for
 from trex_paxos.core.access import Grant, Holder
 from trex_paxos.core.access.hiding import Hiding, hidings, is_proven
 from trex_paxos.core.access.issuers import authority_id, is_root, issuers_of, valid_at

@@ -10,7 +10,7 @@ import time
 import pytest
 from cryptography import x509
 
-from tests.outside import CLIENTS, DAY_S, SERVERS, Made, authority, rule_for
+from tests.helpers.outside import CLIENTS, DAY_S, SERVERS, Made, authority, rule_for
 from trex_paxos.core.access import Grant, grant_of, uri_of, why_denied, why_no_stream
 from trex_paxos.core.access.chains import ChainLink
 from trex_paxos.core.access.grants import NAME_CHARS_MAX, why_unreadable

@@ -7,7 +7,7 @@ import errno
 import pytest
 from cryptography import x509
 
-from tests.outside import SERVERS, Made, authority
+from tests.helpers.outside import SERVERS, Made, authority
 from trex_paxos.core.access import Grant, uri_of
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import (

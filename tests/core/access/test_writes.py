@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.outside import authority, rule_for
+from tests.helpers.outside import authority, rule_for
 from trex_paxos.core.access import REVOKED_KEY
 from trex_paxos.core.access.outside import RULE_PREFIX, rule_text
 from trex_paxos.core.access.writes import why_damaging

@@ -4,7 +4,7 @@ import pytest
 
 from tests.core.engine.group import MIB, Group, Tape, replayed, serving
 from tests.core.engine.simulation.mixed import old_modules
-from tests.releases import VERSIONS
+from tests.helpers.releases import VERSIONS
 from trex_paxos.core.engine.engine import last_accepted
 from trex_paxos.core.engine.messages import SnapshotPart
 from trex_paxos.core.engine.results import REPLAY_DIFFERS

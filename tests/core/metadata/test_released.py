@@ -8,7 +8,7 @@ import random
 import subprocess
 import sys
 
-from tests.releases import SECOND, VERSIONS, check_out, environment_of
+from tests.helpers.releases import SECOND, VERSIONS, check_out, environment_of
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.kv import commands as kv
 from trex_paxos.core.metadata.rings.specs import ALL_SETTINGS, PREFIX, key_of

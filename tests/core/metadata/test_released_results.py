@@ -12,7 +12,7 @@ from collections import Counter
 
 import pytest
 
-from tests.releases import LAST, ROOT, check_out
+from tests.helpers.releases import LAST, ROOT, check_out
 
 # The files that compute results, and the only class of each file that does (None: the whole file).
 SOURCES = {

@@ -5,7 +5,7 @@ import random
 import pytest
 from msgspec.structs import astuple, replace
 
-from tests.member_conditions import (
+from tests.helpers.member_conditions import (
     BROKEN,
     EVERY_CONDITION,
     OVERDUE,

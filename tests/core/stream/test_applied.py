@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.core.stream.reports import FORGOTTEN_MS, SILENT_MS, report
-from tests.work import Work
+from tests.helpers.work import Work
 from trex_paxos.core.metadata.awaited import awaited
 from trex_paxos.core.metadata.commands import Member, NodeState, with_node
 from trex_paxos.core.stream.roster import NODE_REPORTS_PER_S, AppliedSlots, Reporter, Roster

@@ -17,10 +17,10 @@ from pathlib import Path
 import pytest
 
 from tests.agent.dns.asking import lookup
-from tests.command import ROOT, trex
 from tests.e2e.docs.dns_site import PAGE, dnsmasq, running
-from tests.readme import blocks
-from tests.waiting import SOON_S, until
+from tests.helpers.command import ROOT, trex
+from tests.helpers.readme import blocks
+from tests.helpers.waiting import SOON_S, until
 from trex_paxos.dashboard.local import Child
 from trex_paxos.testing import open_cluster_blocking
 

@@ -12,7 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from socketserver import TCPServer
 
-from tests.readme import README, blocks
+from tests.helpers.readme import README, blocks
 from trex_paxos.dashboard.local import Child
 
 PAGE = README.parent / "docs" / "guides" / "dns.md"

@@ -23,9 +23,9 @@ from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from tests.agent.machine import Server, request
 from tests.e2e.docs.manual import BIN
 from tests.e2e.harness import DEADLINE_S
-from tests.readme import README, blocks, run_block
+from tests.helpers.readme import README, blocks, run_block
+from tests.helpers.waiting import until
 from tests.voters.archive.scenes import free_port
-from tests.waiting import until
 from trex_paxos.dashboard.local import Child
 
 GUIDE = README.parent / "docs" / "guides" / "fleet.md"

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from tests.e2e.docs.manual import BIN
 from tests.e2e.harness import wait_for_leader
-from tests.readme import README, blocks
-from tests.waiting import SOON_S, until
+from tests.helpers.readme import README, blocks
+from tests.helpers.waiting import SOON_S, until
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster
 

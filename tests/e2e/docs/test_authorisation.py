@@ -19,8 +19,8 @@ from pathlib import Path
 
 import pytest
 
-from tests import waiting
-from tests.readme import README, blocks, run_block
+from tests.helpers import waiting
+from tests.helpers.readme import README, blocks, run_block
 from trex_paxos import connect_blocking, connect_service_blocking
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child

@@ -12,11 +12,11 @@ from contextlib import ExitStack
 import pytest
 from cryptography import x509
 
-from tests import command
 from tests.e2e.docs import fleet_site as guide
 from tests.e2e.fleet.clusters import cluster_in
 from tests.e2e.harness import DEADLINE_S, wait_for_leader
-from tests.waiting import until
+from tests.helpers import command
+from tests.helpers.waiting import until
 from trex_paxos import connect_blocking
 
 pytestmark = [pytest.mark.full, pytest.mark.skipif(not shutil.which("vault"), reason="needs vault")]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from tests.e2e.docs.manual import anchors
-from tests.readme import README
+from tests.helpers.readme import README
 
 FOLDER = README.parent / "benchmarks"
 PAGE = FOLDER / "README.md"

@@ -11,8 +11,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.readme import README, blocks
-from tests.waiting import SOON_S, until
+from tests.helpers.readme import README, blocks
+from tests.helpers.waiting import SOON_S, until
 from trex_paxos.admin.ports import PortBlock
 
 pytestmark = pytest.mark.e2e

@@ -7,8 +7,8 @@ import shutil
 import pytest
 
 from tests.e2e.docs.manual import BIN, DEADLINE_S
-from tests.readme import README, blocks, run_block
-from tests.waiting import until
+from tests.helpers.readme import README, blocks, run_block
+from tests.helpers.waiting import until
 from trex_paxos.core.metadata.commands import text_or_bytes
 from trex_paxos.dashboard.local import Child
 from trex_paxos.voters import do

@@ -5,7 +5,7 @@ from contextlib import ExitStack, closing
 from tests.agent.dns.asking import lookup
 from tests.e2e.docs.dns_machine import DNSMASQ, FILE, agent, need
 from tests.e2e.docs.dns_site import dnsmasq, proxy, served_by, web_server
-from tests.waiting import SOON_S, until
+from tests.helpers.waiting import SOON_S, until
 from trex_paxos.admin.ports import PortBlock
 
 

@@ -13,7 +13,6 @@ from functools import partial
 import pytest
 
 from tests.agent.dns.asking import lookup
-from tests.command import trex as run_trex
 from tests.e2e.docs.dns_machine import (
     AT_BRIDGE,
     AT_LINK,
@@ -43,7 +42,8 @@ from tests.e2e.docs.dns_site import (
     web_server,
 )
 from tests.e2e.docs.proxy_site import HAPROXY_TEMPLATE, NGINX_TEMPLATE
-from tests.waiting import SOON_S, until
+from tests.helpers.command import trex as run_trex
+from tests.helpers.waiting import SOON_S, until
 from trex_paxos.testing import open_cluster_blocking
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]

@@ -14,8 +14,8 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.readme import blocks, run_block
-from tests.service.local import Local
+from tests.add_ons.service.local import Local
+from tests.helpers.readme import blocks, run_block
 from trex_paxos.testing import open_cluster
 
 ROOT = Path(__file__).parents[3]

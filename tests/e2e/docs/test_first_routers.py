@@ -4,8 +4,8 @@ import sys
 
 import pytest
 
-from tests.readme import README, blocks
-from tests.waiting import SOON_S, until
+from tests.helpers.readme import README, blocks
+from tests.helpers.waiting import SOON_S, until
 from trex_paxos.dashboard.local import Child
 
 pytestmark = pytest.mark.e2e

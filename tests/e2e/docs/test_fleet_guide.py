@@ -13,7 +13,6 @@ from contextlib import ExitStack
 import pytest
 
 from tests.agent.machine import request
-from tests.command import Ran
 from tests.e2e.docs.fleet_site import (
     AGENT_UNIT,
     AUTHORITY,
@@ -38,8 +37,9 @@ from tests.e2e.docs.fleet_site import (
 from tests.e2e.fleet.clusters import as_admin, cluster_in
 from tests.e2e.fleet.issuer import Agent, Issuer
 from tests.e2e.harness import DEADLINE_S
-from tests.readme import README, blocks
-from tests.waiting import until
+from tests.helpers.command import Ran
+from tests.helpers.readme import README, blocks
+from tests.helpers.waiting import until
 from trex_paxos import connect, connect_blocking, open_listener_blocking
 from trex_paxos.client import Rejected, Unauthorized
 from trex_paxos.core.metadata.commands import LEASES_MAX, LeaseGrant

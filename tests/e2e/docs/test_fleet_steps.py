@@ -8,9 +8,9 @@ import shutil
 import pytest
 
 from tests.e2e.docs.fleet_site import GUIDE, SERVER_UNIT, STEPS, command_of
+from tests.helpers.readme import README, blocks
+from tests.helpers.waiting import until
 from tests.machines.debian import OWN, open_machines, why_not
-from tests.readme import README, blocks
-from tests.waiting import until
 
 VOTERS, MACHINES = ("trex1", "trex2", "trex3"), ("web1", "web2")
 SETTINGS = ". ~/trex/settings.sh"

@@ -8,7 +8,7 @@ import anyio
 import pytest
 
 from tests.e2e.docs.test_follow_the_ring import APP, USERS
-from tests.waiting import until
+from tests.helpers.waiting import until
 
 
 class Machine:

@@ -14,8 +14,8 @@ import httpx
 import pytest
 
 from tests.e2e.docs.test_workers import SOON_S, start  # noqa: F401 - a fixture
-from tests.readme import README, blocks
-from tests.waiting import until
+from tests.helpers.readme import README, blocks
+from tests.helpers.waiting import until
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.metadata.members.marks import marks_of
 from trex_paxos.listeners import BlockingListener

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.docs.manual import anchors
-from tests.readme import README, blocks, run_block
+from tests.helpers.readme import README, blocks, run_block
 from trex_paxos import connect_blocking
 from trex_paxos.dashboard.local import Child
 

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.docs.manual import BIN, DEADLINE_S
-from tests.readme import README, blocks, run_block
-from tests.writes.languages import EXAMPLES, NODE
+from tests.helpers.readme import README, blocks, run_block
+from tests.listeners.writes.languages import EXAMPLES, NODE
 from trex_paxos import connect_blocking
 from trex_paxos.dashboard.local import LocalCluster
 

@@ -15,8 +15,8 @@ import pytest
 
 from tests.e2e.docs.manual import BIN, DEADLINE_S
 from tests.e2e.harness import LocalCluster
-from tests.readme import README, blocks, run_block
-from tests.waiting import until
+from tests.helpers.readme import README, blocks, run_block
+from tests.helpers.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.client import Rejected
 

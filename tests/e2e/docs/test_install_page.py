@@ -7,9 +7,9 @@ import shutil
 
 import pytest
 
+from tests.helpers.readme import README, blocks
+from tests.helpers.waiting import until
 from tests.machines.debian import OWN, SERVERS, open_machines, why_not
-from tests.readme import README, blocks
-from tests.waiting import until
 from trex_paxos.version import VERSION
 
 *INSTALL, UPGRADE = blocks("sh", README.parent / "docs" / "install.md")

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.waiting import until
+from tests.helpers.waiting import until
 from trex_paxos import open_listener
 from trex_paxos.testing.cluster import open_cluster
 

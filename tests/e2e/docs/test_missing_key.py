@@ -7,8 +7,8 @@ import subprocess
 import pytest
 
 from tests.e2e.docs.manual import BIN
-from tests.readme import README, blocks
-from tests.waiting import SOON_S
+from tests.helpers.readme import README, blocks
+from tests.helpers.waiting import SOON_S
 
 pytestmark = [
     pytest.mark.e2e,

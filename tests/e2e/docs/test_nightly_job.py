@@ -5,8 +5,8 @@ import os
 import pytest
 
 from tests.e2e.docs.manual import BIN
-from tests.readme import README, blocks, run_block
-from tests.waiting import SOON_S
+from tests.helpers.readme import README, blocks, run_block
+from tests.helpers.waiting import SOON_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.full]
 

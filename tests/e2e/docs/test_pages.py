@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.docs.manual import anchors, prose
-from tests.parts import TABLE_OF_FORMATS
-from tests.readme import README
+from tests.helpers.readme import README
+from tests.tooling.parts import TABLE_OF_FORMATS
 
 ROOT = README.parent
 MANUAL = sorted(ROOT.glob("docs/**/*.md"))

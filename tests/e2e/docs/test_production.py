@@ -23,12 +23,13 @@ import kubernetes_validate
 import pytest
 import yaml
 
-from tests import test_deploy, waiting
-from tests.company import certificate
+from tests.deploy import test_deploy
 from tests.e2e.operations.pods import KUBECTL, finished, give_to_group, project
+from tests.helpers import waiting
+from tests.helpers.company import certificate
+from tests.helpers.network import own_network
+from tests.helpers.readme import README, blocks, run_block
 from tests.linear.hosts import Hosts, why_not
-from tests.network import own_network
-from tests.readme import README, blocks, run_block
 from trex_paxos import connect_blocking
 from trex_paxos.admin.authority import revoked_here
 from trex_paxos.core.metadata.commands import STATE_BYTES_MAX

@@ -16,6 +16,8 @@ from contextlib import closing
 
 import pytest
 
+from tests.agent.render.test_template import facts
+from tests.agent.render.test_template import member as plain_member
 from tests.e2e.docs.proxy_site import (
     NUMBERS,
     PAGE,
@@ -31,9 +33,7 @@ from tests.e2e.docs.proxy_site import (
     open_site,
     with_ports,
 )
-from tests.render.test_template import facts
-from tests.render.test_template import member as plain_member
-from tests.waiting import SOON_S, until
+from tests.helpers.waiting import SOON_S, until
 from trex_paxos import connect_blocking
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.agent.render.options import BLIND_CHECK

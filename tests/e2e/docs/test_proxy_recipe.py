@@ -14,8 +14,8 @@ import pytest
 
 from tests.e2e.docs.manual import BIN
 from tests.e2e.docs.proxy_site import PAGE, RELOADED, RING, SERVER, open_site
-from tests.readme import README, blocks, run_block
-from tests.waiting import SOON_S, until
+from tests.helpers.readme import README, blocks, run_block
+from tests.helpers.waiting import SOON_S, until
 
 pytestmark = pytest.mark.e2e
 

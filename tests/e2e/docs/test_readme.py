@@ -1,6 +1,6 @@
 """The code blocks of the README, and of api.md, ring.md and laptops.md, work as described.
 
-The two set-up commands: see tests/test_house.py, and `.ci/run`, which runs them.
+The two set-up commands: see tests/tooling/test_house.py, and `.ci/run`, which runs them.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import pytest
 import trex_paxos
 from tests.core.metadata.members.test_routing import member
 from tests.e2e.harness import LocalCluster
-from tests.readme import (
+from tests.helpers.readme import (
     ACCOUNTS,
     API,
     LAPTOPS,

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tests.readme import README
+from tests.helpers.readme import README
 from trex_paxos.client.holding.checks import Checker
 from trex_paxos.client.holding.health import Outcome
 from trex_paxos.client.holding.probes import Command

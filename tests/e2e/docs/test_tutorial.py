@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.terminal import Terminal
-from tests.readme import README, blocks
+from tests.helpers.readme import README, blocks
 
 TUTORIAL = README.parent / "docs" / "tutorial.md"
 ENVIRONMENT = {

@@ -2,11 +2,11 @@
 
 import pytest
 
+from tests.helpers.readme import blocks
+from tests.helpers.releases import VERSIONS, check_out
+from tests.helpers.waiting import until
 from tests.machines.debian import OWN, PYTHON
 from tests.machines.installed import UPGRADE, installed
-from tests.readme import blocks
-from tests.releases import VERSIONS, check_out
-from tests.waiting import until
 from trex_paxos.version import VERSION
 
 pytestmark = [pytest.mark.e2e, pytest.mark.full, pytest.mark.timeout(3000)]

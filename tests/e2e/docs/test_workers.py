@@ -16,7 +16,7 @@ import httpx
 import pytest
 
 from tests.e2e.docs.manual import anchors
-from tests.readme import README, blocks, run_block
+from tests.helpers.readme import README, blocks, run_block
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child
 

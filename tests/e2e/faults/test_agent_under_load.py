@@ -10,7 +10,7 @@ from functools import partial
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from tests.waiting import SOON_S, until
+from tests.helpers.waiting import SOON_S, until
 from trex_paxos import connect_blocking
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.command import TREX
 from tests.e2e.harness import LocalCluster, all_config, config_of, put
-from tests.impatient import impatient
+from tests.helpers.command import TREX
+from tests.helpers.impatient import impatient
 from trex_paxos.admin.authority import make_authority
 from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.request_errors import OutcomeUnknown, TooLarge

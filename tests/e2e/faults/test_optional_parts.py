@@ -6,8 +6,8 @@ import signal
 
 import pytest
 
-from tests.etcd.processes import SOON_S, client, cluster, event, ports, start
-from tests.waiting import until
+from tests.add_ons.etcd.processes import SOON_S, client, cluster, event, ports, start
+from tests.helpers.waiting import until
 from trex_paxos.dashboard.local import Child
 
 __all__ = ["cluster", "ports"]

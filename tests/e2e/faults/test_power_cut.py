@@ -24,7 +24,7 @@ import pytest
 
 from tests.conftest import ROOT
 from tests.e2e.harness import Child, LocalCluster, config_of, put
-from tests.impatient import IMPATIENT
+from tests.helpers.impatient import IMPATIENT
 from trex_paxos.admin import authority
 from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.access import Grant, voter_name

@@ -17,7 +17,7 @@ import pytest
 
 from tests.e2e.harness import Ledger, all_config, config_of, missing, put, write_for_ever
 from tests.e2e.operations.test_changing_voters import Changing
-from tests.network import ip, make_interface, own_network
+from tests.helpers.network import ip, make_interface, own_network
 from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.source.loss import drop_share

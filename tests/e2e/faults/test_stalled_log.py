@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from tests.agent.machine import request
-from tests.command import TREX, Ran
-from tests.stalled_pipe import stalled_pipe
-from tests.waiting import SOON_S, until
+from tests.helpers.command import TREX, Ran
+from tests.helpers.stalled_pipe import stalled_pipe
+from tests.helpers.waiting import SOON_S, until
 from trex_paxos import connect_blocking
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster

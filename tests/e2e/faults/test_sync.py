@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from tests.e2e.harness import Child, LocalCluster, config_of, put
-from tests.stream_server import StreamServer
+from tests.helpers.stream_server import StreamServer
 from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.paxos.state import AcceptRecord, PromiseRecord, Record
 from trex_paxos.core.wire.crypto import PeerOpener

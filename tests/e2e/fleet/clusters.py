@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from contextlib import contextmanager, suppress
 
-from tests import command
 from tests.e2e.harness import DEADLINE_S
+from tests.helpers import command
 from trex_paxos.dashboard.local import LocalCluster
 
 

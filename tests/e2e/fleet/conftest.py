@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.releases import LAST, check_out, environment_of
+from tests.helpers.releases import LAST, check_out, environment_of
 
 
 @pytest.fixture(scope="module")

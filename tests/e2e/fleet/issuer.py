@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from tests.company import Issued, replaced
+from tests.helpers.company import Issued, replaced
 from trex_paxos.core.access.outside import RULE_PREFIX, Rule, rule_text
 
 DOMAIN = "web.example.com"

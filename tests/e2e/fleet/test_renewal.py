@@ -14,7 +14,7 @@ import pytest
 from tests.e2e.fleet.clusters import cluster_in, start_listener
 from tests.e2e.fleet.issuer import BETWEEN_FILES_S, CLIENT, Agent, Issuer
 from tests.e2e.harness import DEADLINE_S, config_of
-from tests.waiting import until, until_async
+from tests.helpers.waiting import until, until_async
 from trex_paxos import connect, connect_blocking, open_listener
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.client import ConnectionState

@@ -20,8 +20,8 @@ from tests.e2e.fleet.clusters import (
 )
 from tests.e2e.fleet.issuer import DOMAIN, Agent, Issuer
 from tests.e2e.harness import DEADLINE_S
-from tests.releases import ROOT
-from tests.waiting import until
+from tests.helpers.releases import ROOT
+from tests.helpers.waiting import until
 from trex_paxos import connect_blocking
 
 LIFE_S = 80

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.harness import MARK, Child, LocalCluster, marked_processes, wait_until_gone
-from tests.readme import ACCOUNTS, LAPTOPS, blocks, run_block
+from tests.helpers.readme import ACCOUNTS, LAPTOPS, blocks, run_block
 from trex_paxos.admin.ports import PortBlock
 
 BIN = Path(sys.executable).parent

@@ -17,7 +17,7 @@ from collections.abc import Callable
 
 from tests.e2e.operations import pods
 from tests.e2e.operations.pods import BIN, DEADLINE_S, KUBECTL, LISTENER, PODS, READER, Cluster
-from tests.waiting import until
+from tests.helpers.waiting import until
 from trex_paxos.dashboard.local import Child
 
 PROGRAM = """#!/bin/sh

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import yaml
 
-from tests.network import ip
+from tests.helpers.network import ip
 from trex_paxos.dashboard.local import Child
 
 ROOT = Path(__file__).parents[3]

@@ -6,7 +6,7 @@ import re
 import sys
 from pathlib import Path
 
-from tests.readme import README, blocks, run_block
+from tests.helpers.readme import README, blocks, run_block
 
 PAGE = README.parent / "docs" / "add-ons" / "hand-run-plans.md"
 

@@ -8,9 +8,9 @@ import sys
 
 import pytest
 
+from tests.add_ons.etcd.processes import cluster, event, ports, start
 from tests.e2e.harness import PATIENT, trex
-from tests.etcd.processes import cluster, event, ports, start
-from tests.waiting import until
+from tests.helpers.waiting import until
 
 __all__ = ["cluster", "ports"]
 pytestmark = pytest.mark.e2e

@@ -7,7 +7,7 @@ import json
 import os
 import signal
 
-from tests.command import Ran
+from tests.helpers.command import Ran
 from trex_paxos import connect_blocking
 from trex_paxos.cli.commands.config import config_app
 from trex_paxos.cli.common import INTERRUPTED

@@ -9,8 +9,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.etcd.processes import SOON_S, client, cluster, event, ports, put, start
-from tests.waiting import until
+from tests.add_ons.etcd.processes import SOON_S, client, cluster, event, ports, put, start
+from tests.helpers.waiting import until
 from trex_paxos.core.access import Grant
 
 __all__ = ["cluster", "ports"]

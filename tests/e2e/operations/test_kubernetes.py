@@ -30,9 +30,9 @@ from tests.e2e.operations.pods import (
     manifest,
     spec_of,
 )
-from tests.network import ip, own_network
-from tests.readme import blocks
-from tests.waiting import until
+from tests.helpers.network import ip, own_network
+from tests.helpers.readme import blocks
+from tests.helpers.waiting import until
 from trex_paxos.admin.authority import revoked_here
 from trex_paxos.client.marked import LINGER_S
 

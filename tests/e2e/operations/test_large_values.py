@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.e2e.harness import config_of, put
-from tests.releases import LAST, check_out, environment_of
+from tests.helpers.releases import LAST, check_out, environment_of
 from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.metadata.commands import KEY_BYTES_MAX
 from trex_paxos.core.wire.messages import StreamRun, StreamTip

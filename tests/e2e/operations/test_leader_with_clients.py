@@ -7,7 +7,7 @@ import anyio
 import pytest
 
 from tests.e2e.harness import DEADLINE_S, config_of, put, start, stop
-from tests.releases import VERSIONS, check_out, environment_of
+from tests.helpers.releases import VERSIONS, check_out, environment_of
 from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.wire.messages import FLEET
 from trex_paxos.dashboard.local import LocalCluster

@@ -16,7 +16,7 @@ from tests.e2e.harness import (
     stored_rows,
     trex,
 )
-from tests.releases import SECOND, check_out, environment_of
+from tests.helpers.releases import SECOND, check_out, environment_of
 from trex_paxos.admin.backup import take_stored
 from trex_paxos.client import Rejected, TooLarge, connect
 from trex_paxos.core.metadata.commands import encode_command

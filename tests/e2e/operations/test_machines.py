@@ -7,7 +7,7 @@ import pytest
 from typer.testing import CliRunner
 
 from tests.e2e.harness import DEADLINE_S, trex
-from tests.releases import ROOT, SECOND, check_out, environment_of
+from tests.helpers.releases import ROOT, SECOND, check_out, environment_of
 from trex_paxos import open_driver
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.dashboard.local import LocalCluster

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.command import Ran
-from tests.readme import run_block
+from tests.helpers.command import Ran
+from tests.helpers.readme import run_block
 
 BIN = Path(sys.executable).parent
 USER = "nobody"

@@ -16,8 +16,8 @@ import anyio
 from tests.e2e.harness import Ledger, config_of, kill_all, missing, write_for_ever
 from tests.e2e.runbooks import by_hand
 from tests.e2e.runbooks.by_hand import BACKUP, RESTORE
+from tests.helpers.readme import run_block
 from tests.listeners.test_real_voters import meanwhile
-from tests.readme import run_block
 from trex_paxos.admin.backup import take_stored
 from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.metadata.encoding import state_from

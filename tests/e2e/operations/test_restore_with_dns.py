@@ -15,7 +15,7 @@ from tests.agent.dns.asking import lookup
 from tests.e2e.docs.dns_site import proxy, served_by, web_server
 from tests.e2e.runbooks import by_hand
 from tests.e2e.runbooks.operating import SOON_S, Shell
-from tests.waiting import until_async
+from tests.helpers.waiting import until_async
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 

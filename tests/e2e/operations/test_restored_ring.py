@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.command import TREX, Ran, said, trex
-from tests.waiting import until
+from tests.helpers.command import TREX, Ran, said, trex
+from tests.helpers.waiting import until
 from trex_paxos.dashboard.local import LocalCluster
 
 HOLD = "trex members join --keep --address 127.0.0.1:1 --check-command true --check-timeout 60s"

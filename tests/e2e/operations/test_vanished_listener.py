@@ -3,7 +3,7 @@
 import pytest
 
 from tests.e2e.harness import start, trex
-from tests.waiting import until
+from tests.helpers.waiting import until
 from trex_paxos.dashboard.local import LocalCluster
 
 

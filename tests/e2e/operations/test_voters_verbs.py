@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 from tests.e2e.runbooks.by_hand import ISSUE, REMOVE, REPLACE, adding
-from tests.readme import run_block
+from tests.helpers.readme import run_block
 from trex_paxos.admin.ports import PortBlock
 
 LOSE_A_DISK = """

@@ -15,11 +15,11 @@ import sys
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from tests.command import Ran
 from tests.e2e.fleet.clusters import status_of
 from tests.e2e.harness import DEADLINE_S, run
-from tests.releases import VERSIONS, check_out, environment_of
-from tests.waiting import until
+from tests.helpers.command import Ran
+from tests.helpers.releases import VERSIONS, check_out, environment_of
+from tests.helpers.waiting import until
 from trex_paxos import __version__, connect_blocking
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners.sql.unix_socket import query_socket

@@ -16,8 +16,8 @@ from typing import NamedTuple
 import anyio
 
 from tests.e2e.docs.manual import BIN
-from tests.readme import README
-from tests.waiting import until_async
+from tests.helpers.readme import README
+from tests.helpers.waiting import until_async
 from trex_paxos import read_cluster
 from trex_paxos.dashboard.app import DashApp
 from trex_paxos.dashboard.feed import open_feed

@@ -15,7 +15,7 @@ from tests.e2e.runbooks.operating import (
     opinion_of,
     quoted_in,
 )
-from tests.waiting import until_async
+from tests.helpers.waiting import until_async
 from trex_paxos.admin.ports import PortBlock
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(900)]

@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager, closing
 import pytest
 
 from tests.e2e.runbooks.operating import SOON_S, blocks_in, operating, quoted_in, section
-from tests.releases import LAST, check_out, environment_of
-from tests.waiting import until_async
+from tests.helpers.releases import LAST, check_out, environment_of
+from tests.helpers.waiting import until_async
 from trex_paxos.admin.ports import PortBlock
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(1200)]

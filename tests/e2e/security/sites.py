@@ -13,11 +13,11 @@ from pathlib import Path
 
 import grpc
 
-from tests.command import trex_user
-from tests.company import Issued, replaced
+from tests.add_ons.etcd.processes import SOON_S, client, event, start
 from tests.e2e.security.ways import method_named
-from tests.etcd.processes import SOON_S, client, event, start
-from tests.waiting import until
+from tests.helpers.command import trex_user
+from tests.helpers.company import Issued, replaced
+from tests.helpers.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import Grant
 

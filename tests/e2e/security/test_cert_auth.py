@@ -9,11 +9,11 @@ import grpc
 import httpx
 import pytest
 
-from tests.command import trex_user
-from tests.company import Issued
+from tests.add_ons.etcd.processes import SOON_S, cluster, ports  # noqa: F401
 from tests.e2e.security.sites import COMPANY, TOKEN, Site
 from tests.e2e.security.ways import method_named
-from tests.etcd.processes import SOON_S, cluster, ports  # noqa: F401
+from tests.helpers.command import trex_user
+from tests.helpers.company import Issued
 from trex_paxos.runtime.http.users import read_users
 
 pytestmark = pytest.mark.e2e

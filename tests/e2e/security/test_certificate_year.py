@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.command import ROOT, TREX, trex
-from tests.waiting import until
+from tests.helpers.command import ROOT, TREX, trex
+from tests.helpers.waiting import until
 from trex_paxos.dashboard.local import LocalCluster, PortBlock
 
 LIBRARY = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)

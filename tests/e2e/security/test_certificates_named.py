@@ -11,7 +11,7 @@ from unittest.mock import patch
 import anyio
 import pytest
 
-from tests.waiting import SOON_S
+from tests.helpers.waiting import SOON_S
 from trex_paxos import connect, connect_blocking
 from trex_paxos.admin import authority
 from trex_paxos.client.driver import driver

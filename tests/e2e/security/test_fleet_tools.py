@@ -9,10 +9,10 @@ import shutil
 import anyio
 import pytest
 
-from tests import command
-from tests.company import certificate
 from tests.dashboard.pictures import screen_text
 from tests.e2e.harness import DEADLINE_S, PATIENT, config_of, start, stop, stored_rows
+from tests.helpers import command
+from tests.helpers.company import certificate
 from trex_paxos.dashboard.app import DashApp
 from trex_paxos.dashboard.feed import open_feed
 from trex_paxos.dashboard.local import LocalCluster

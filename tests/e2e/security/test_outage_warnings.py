@@ -8,9 +8,9 @@ import shutil
 import anyio
 import pytest
 
-from tests.command import Ran
 from tests.e2e.harness import DEADLINE_S, config_of, trex, wait_for_leader
-from tests.waiting import until, until_async
+from tests.helpers.command import Ran
+from tests.helpers.waiting import until, until_async
 from trex_paxos import open_listener
 from trex_paxos.cli import key_steps
 from trex_paxos.core.access import Grant

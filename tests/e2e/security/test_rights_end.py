@@ -20,13 +20,13 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from tests.command import trex_user
-from tests.company import Issued, replaced
+from tests.add_ons.etcd.processes import SOON_S, client, cluster, event, ports, start  # noqa: F401
 from tests.e2e.harness import config_of
 from tests.e2e.security.sites import COMPANY, TOKEN, Holder, Site
-from tests.etcd.processes import SOON_S, client, cluster, event, ports, start  # noqa: F401
+from tests.helpers.command import trex_user
+from tests.helpers.company import Issued, replaced
+from tests.helpers.waiting import until
 from tests.runtime.test_authorities import as_mounted
-from tests.waiting import until
 from trex_paxos.cli.__main__ import app
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.runtime.http.users import read_users

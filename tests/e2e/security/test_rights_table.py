@@ -21,14 +21,14 @@ from pathlib import Path
 
 import pytest
 
-from tests import company
-from tests.command import trex_user
+from tests.add_ons.etcd.processes import event, start
 from tests.e2e.harness import config_of
 from tests.e2e.security import ways
 from tests.e2e.security.ways import Caller, Target, answer_of
 from tests.e2e.security.zones import Zones
-from tests.etcd.processes import event, start
-from tests.waiting import until
+from tests.helpers import company
+from tests.helpers.command import trex_user
+from tests.helpers.waiting import until
 from trex_paxos import connect_service_blocking
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.access import Grant, uri_of

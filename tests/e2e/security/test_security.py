@@ -22,8 +22,8 @@ import msgspec
 import pytest
 
 import trex_paxos.core.credentials
-from tests.command import trex as run_trex
 from tests.e2e.harness import Ledger, config_of, put, write_for_ever
+from tests.helpers.command import trex as run_trex
 from trex_paxos.client import connect
 from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.access import Grant

@@ -10,11 +10,11 @@ import time
 import httpx
 import pytest
 
-from tests.command import trex_user
+from tests.add_ons.etcd.processes import SOON_S, client, cluster, event, ports, put, start  # noqa: F401
 from tests.core.metadata.members.controlled import joining, kept
-from tests.etcd.processes import SOON_S, client, cluster, event, ports, put, start  # noqa: F401
+from tests.helpers.command import trex_user
+from tests.helpers.waiting import until
 from tests.listeners.http.served import TOKEN, token_file
-from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import Grant
 from trex_paxos.runtime.http.guard import AGAIN_S

@@ -18,9 +18,9 @@ import grpc
 import httpx
 from typer.testing import CliRunner
 
+from tests.add_ons.etcd.here import method_named
 from tests.e2e.harness import config_of
 from tests.e2e.security.test_limited_commands import CATCH_UP
-from tests.etcd.here import method_named
 from trex_paxos import connect_blocking
 from trex_paxos.cli.__main__ import app
 from trex_paxos.core.metadata.commands import ClaimPut

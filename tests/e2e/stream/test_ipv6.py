@@ -14,9 +14,9 @@ from pathlib import Path
 import anyio
 import pytest
 
-from tests.command import trex
 from tests.conftest import ROOT
 from tests.e2e.harness import LocalCluster, config_of, put
+from tests.helpers.command import trex
 from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.runtime.net.resolver import addresses_of
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.command import TREX, trex
 from tests.e2e import test_recorded as recorded
 from tests.e2e.harness import Child
-from tests.network import ip, own_network
+from tests.helpers.command import TREX, trex
+from tests.helpers.network import ip, own_network
 
 SOON_S = 200.0
 

@@ -12,10 +12,10 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 from anyio.to_thread import run_sync
 
-from tests.command import trex
 from tests.e2e.harness import DEADLINE_S, config_of, put, wait_for_leader
 from tests.e2e.stream.test_unicast import archive_of
-from tests.waiting import until, until_async
+from tests.helpers.command import trex
+from tests.helpers.waiting import until, until_async
 from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.wire.frames import Identity
 from trex_paxos.core.wire.messages import Follow

@@ -9,7 +9,7 @@ from pathlib import Path
 import anyio
 import pytest
 
-from tests.credentials import folder, issue, papers
+from tests.helpers.credentials import folder, issue, papers
 from tests.listeners.backbone import Backbone, backbone
 from tests.listeners.web import Web
 from tests.listeners.web import listening as listening_on_loopback

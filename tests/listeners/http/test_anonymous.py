@@ -7,8 +7,8 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.command import trex_user
-from tests.credentials import folder, issue, papers
+from tests.helpers.command import trex_user
+from tests.helpers.credentials import folder, issue, papers
 from tests.listeners.http.served import TOKEN, token_file
 from tests.listeners.http.test_service import backbone, fixed, listener  # noqa: F401
 from tests.listeners.web import Web, listening

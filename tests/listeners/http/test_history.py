@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.listeners.http.served import DEADLINE_S, backbone, followed, serving, storing
 from tests.listeners.web import Web, listening
 from tests.listeners.workload import cut_snapshot, engine, put, workload

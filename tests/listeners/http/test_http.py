@@ -11,7 +11,7 @@ from urllib.parse import quote
 import anyio
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.listeners.backbone import Backbone, make_cluster
 from tests.listeners.http.served import DEADLINE_S, Here, backbone, here, serving  # noqa: F401
 from tests.listeners.web import Web

@@ -13,9 +13,9 @@ import msgspec
 import pytest
 
 from tests.core.metadata.members.test_routing import CONDITIONS, member
+from tests.helpers.readme import README
 from tests.listeners.http.served import DEADLINE_S, backbone, here
 from tests.listeners.workload import engine, put
-from tests.readme import README
 from trex_paxos.core.metadata.commands import MemberJoin, MemberLeave
 from trex_paxos.core.metadata.rings.ring import TOKEN_MAX, key_token, member_tokens
 

@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
+from tests.helpers.waiting import until_async
 from tests.listeners.held_builds import HeldBuilds
 from tests.listeners.http.served import backbone, here  # noqa: F401
 from tests.listeners.workload import engine, put
-from tests.waiting import until_async
 from trex_paxos.core.metadata.commands import LevelRaise, MemberJoin, MemberLeave, MemberUpdate
 from trex_paxos.listeners.following import built_rings
 

@@ -2,7 +2,7 @@
 
 import anyio
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.listeners.http.served import DEADLINE_S, backbone
 from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.http import application

@@ -10,7 +10,7 @@ from schemathesis import GenerationMode
 from schemathesis.checks import not_a_server_error
 from schemathesis.specs.openapi.checks import positive_data_acceptance
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.listeners.backbone import Backbone, make_cluster
 from tests.listeners.web import listening
 from tests.listeners.workload import engine, put

@@ -7,10 +7,10 @@ import asyncio
 import pytest
 
 from tests.core.metadata.members.controlled import joining, kept, marking
+from tests.helpers.member_conditions import marked
 from tests.listeners.http.served import FORBIDDEN, backbone, here, limited  # noqa: F401
 from tests.listeners.nodes import BackboneFeed
 from tests.listeners.workload import engine, put
-from tests.member_conditions import marked
 from trex_paxos.core.metadata.commands import (
     ConfigDelete,
     LeaseGrant,

@@ -27,9 +27,9 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
 )
 
-from tests.credentials import folder, issue, papers
 from tests.e2e.harness import wait_until_gone
-from tests.impatient import impatient
+from tests.helpers.credentials import folder, issue, papers
+from tests.helpers.impatient import impatient
 from tests.listeners.backbone import Backbone, make_cluster
 from tests.listeners.http.served import TOKEN, token_file
 from tests.listeners.processes import credentials, listener_process, write_cluster_file

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from tests.credentials import papers
-from tests.etcd.wire.served import until
+from tests.add_ons.etcd.wire.served import until
+from tests.helpers.credentials import papers
 from tests.listeners.http.served import (
     DEADLINE_S,
     FORBIDDEN,

@@ -10,9 +10,9 @@ from contextlib import asynccontextmanager, closing
 import pytest
 from msgspec.structs import replace
 
-from tests.credentials import held
+from tests.helpers.credentials import held
+from tests.helpers.network import ip, make_interface, own_network
 from tests.listeners.backbone import make_cluster
-from tests.network import ip, make_interface, own_network
 from trex_paxos.core.wire.frames import Identity
 from trex_paxos.listeners.source import relay
 from trex_paxos.listeners.source.multicast import MulticastGroup

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 import trex_paxos.listeners.source.catchup
 import trex_paxos.listeners.source.trust
-from tests.credentials import folder, held
+from tests.helpers.credentials import folder, held
 from tests.listeners.backbone import BALLOT, DIGEST, Backbone, make_cluster
 from tests.listeners.workload import put
 from trex_paxos.core.cluster import address_mark

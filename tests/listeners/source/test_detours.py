@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 import trex_paxos.core.eras
 import trex_paxos.listeners.source.catchup
-from tests.credentials import folder, papers
+from tests.helpers.credentials import folder, papers
 from tests.listeners.source.test_voter_set import (
     DEADLINE_S,
     WINDOW,

@@ -6,10 +6,10 @@ from collections import Counter
 
 from msgspec.structs import replace
 
-from tests.credentials import held
+from tests.helpers.credentials import held
+from tests.helpers.network import ip, make_interface, own_network
 from tests.listeners.backbone import make_cluster
 from tests.listeners.source.test_receiver import REPORT, messages
-from tests.network import ip, make_interface, own_network
 from trex_paxos.core.addresses import split_port
 from trex_paxos.listeners.source.receiver import Source
 

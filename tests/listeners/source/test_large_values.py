@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from tests.credentials import held
+from tests.helpers.credentials import held
 from tests.listeners.backbone import Backbone, make_cluster
 from tests.listeners.source.test_receiver import messages, until
 from tests.listeners.workload import put

@@ -21,10 +21,10 @@ import trex_paxos.listeners.source.multicast
 import trex_paxos.listeners.source.receiver
 import trex_paxos.listeners.source.trust
 import trex_paxos.listeners.source.verifier
-from tests.credentials import held
+from tests.helpers.credentials import held
+from tests.helpers.network import ip, make_interface, own_network
+from tests.helpers.slow import SlowTurns
 from tests.listeners.backbone import BALLOT, DIGEST, Backbone, make_cluster
-from tests.network import ip, make_interface, own_network
-from tests.slow import SlowTurns
 from trex_paxos.admin.ports import PORTS_FIRST, PORTS_LAST
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.stream.read_batching import ALONE_MAX

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 import trex_paxos.listeners.source.relay
 import trex_paxos.listeners.source.trust
 from tests.core.chains import chain_next
-from tests.credentials import folder, held, issue
+from tests.helpers.credentials import folder, held, issue
 from tests.listeners.backbone import BALLOT, Backbone, make_cluster
 from tests.listeners.workload import put, replayed, same, workload
 from trex_paxos.core.access import REVOKED_KEY, Grant, holder_of

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 import trex_paxos.core.eras
 import trex_paxos.listeners.source.catchup
 import trex_paxos.listeners.source.relay
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.listeners.backbone import BALLOT, Backbone, make_cluster
 from tests.listeners.disk import full_disk
 from tests.listeners.feed import CLUSTER_ID, GENESIS, Feed

@@ -10,7 +10,7 @@ from enum import Enum
 import anyio
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.listeners.feed import AWKWARD, CLUSTER_ID, GENESIS, Feed
 from tests.listeners.http.served import DEADLINE_S, backbone, serving, storing
 from tests.listeners.store.reading import opened, run

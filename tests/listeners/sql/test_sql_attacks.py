@@ -366,7 +366,7 @@ async def test_a_deadline_beyond_all_bounds_is_cut(prey):
 
 
 async def test_the_wait_for_a_slot_is_bounded_like_the_query(backbone, monkeypatch, tmp_path):
-    from tests.credentials import folder
+    from tests.helpers.credentials import folder
     from trex_paxos.listeners import listener as room
 
     asked = []

@@ -17,7 +17,7 @@ import pytest
 from starlette.requests import Request
 
 from tests.conftest import ROOT
-from tests.waiting import until_async
+from tests.helpers.waiting import until_async
 from trex_paxos.listeners.http import queries as http
 from trex_paxos.listeners.sql import queries as module
 from trex_paxos.listeners.sql.queries import Queries, QueryResult, SqlBusyError

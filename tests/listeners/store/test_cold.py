@@ -7,7 +7,7 @@ import random
 import anyio
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.listeners.backbone import Backbone, make_cluster
 from tests.listeners.test_observer import snapshot_of
 from tests.listeners.workload import put, replayed, same, workload

@@ -13,9 +13,9 @@ import anyio
 import duckdb
 import pytest
 
+from tests.helpers.waiting import until_async
 from tests.listeners.disk import full_disk
 from tests.listeners.feed import CLUSTER_ID, GENESIS, Feed
-from tests.waiting import until_async
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.listeners.store import file as store_file
 from trex_paxos.listeners.store import writer as store_writer

@@ -2,9 +2,9 @@
 
 import pytest
 
+from tests.helpers.member_conditions import EVERY_CONDITION
 from tests.listeners.feed import Feed
 from tests.listeners.store.reading import opened, run
-from tests.member_conditions import EVERY_CONDITION
 from trex_paxos.core.metadata.commands import ConfigPut, LevelRaise
 from trex_paxos.core.metadata.members.conditions import condition_of
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import anyio
 import pytest
 
+from tests.helpers.waiting import until_async
 from tests.listeners.feed import CLUSTER_ID, Feed
 from tests.listeners.store.reading import rows
-from tests.waiting import until_async
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.listeners.sql.queries import SqlUnavailableError
 from trex_paxos.listeners.store import optional as optional_module

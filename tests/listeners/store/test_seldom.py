@@ -5,10 +5,10 @@ from __future__ import annotations
 import anyio
 import pytest
 
+from tests.helpers.waiting import until_async
 from tests.listeners.backbone import BALLOT, backbone, following  # noqa: F401 - a fixture
 from tests.listeners.feed import Feed
 from tests.listeners.store.test_database import open_store
-from tests.waiting import until_async
 from trex_paxos.core.wire.messages import Kind, Value
 from trex_paxos.listeners.store import writer as writing
 from trex_paxos.listeners.store.writer import StoreWriter

@@ -8,12 +8,12 @@ from contextlib import closing, contextmanager
 import anyio
 import pytest
 
-from tests.hung_disk import hanging
+from tests.helpers.hung_disk import hanging
+from tests.helpers.waiting import SOON_S, until, until_async
 from tests.listeners.feed import Feed
 from tests.listeners.http.served import DEADLINE_S, backbone, storing
 from tests.listeners.store.test_database import open_store
 from tests.listeners.workload import put
-from tests.waiting import SOON_S, until, until_async
 from trex_paxos.listeners import __main__ as program
 from trex_paxos.listeners.listener import replica_of
 from trex_paxos.listeners.sql.queries import SqlUnavailableError

@@ -9,7 +9,7 @@ from itertools import pairwise
 import msgspec
 import pytest
 
-from tests.dashboard.importers.rows import row_command
+from tests.cli.importers.rows import row_command
 from tests.listeners.feed import BALLOT, CLUSTER_ID, GENESIS, Feed
 from trex_paxos.core.metadata.commands import (
     ConfigDelete,

@@ -62,7 +62,7 @@ MUTANTS = (
         "voters/server/listener_waits.py",
         "(request.slot, request.names, request.holders)",
         "(request.slot, request.names, ())",
-        "src/trex_paxos/client/test_wait_applied.py::test_requests_that_differ_in_their_holders_are_answered_apart",
+        "client/test_wait_applied.py::test_requests_that_differ_in_their_holders_are_answered_apart",
     ),
     one(
         "namesake-reports-the-lease-of-another",
@@ -78,6 +78,6 @@ MUTANTS = (
         "src/trex_paxos/client/kept_leases.py",
         "    leases = _by_process.get(os.getpid())\n",
         "    leases = next(iter(_by_process.values()), None)\n",
-        "runtime/test_kept_leases.py::test_a_forked_child_keeps_only_its_own",
+        "client/test_kept_leases.py::test_a_forked_child_keeps_only_its_own",
     ),
 )

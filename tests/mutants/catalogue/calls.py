@@ -8,8 +8,8 @@ LEADERSHIP = "voters/server/leadership.py"
 LEVELS = "voters/server/admin/feature_levels.py"
 PROXIES = "add_ons/service/proxies.py"
 
-TEST_PROXIES = "service/voter/test_proxies.py::"
-TEST_LEVELS = "service/voter/test_service_levels.py::"
+TEST_PROXIES = "add_ons/service/voter/test_proxies.py::"
+TEST_LEVELS = "add_ons/service/voter/test_service_levels.py::"
 WAITS = TEST_LEVELS + "test_it_waits_for_all_voters_and_read_replicas"
 
 MUTANTS = (
@@ -94,7 +94,7 @@ MUTANTS = (
         CALL,
         "visible(json.loads(text)) if is_terminal else json.loads(text)",
         "json.loads(text)",
-        "service/tools/test_call.py::test_text_cannot_control_a_terminal",
+        "add_ons/service/tools/test_call.py::test_text_cannot_control_a_terminal",
     ),
     one(
         "service-level-leaves-a-voter-behind",

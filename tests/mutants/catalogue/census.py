@@ -6,7 +6,7 @@ CENSUS = "trex_core/stream/census.py"
 PAGES = "voters/server/listener_pages.py"
 SURVEY = "src/trex_paxos/health/gather/listener_survey.py"
 RULES = "core/stream/test_census.py::test_"
-COMMAND = "src/trex_paxos/cli/test_listeners.py::test_"
+COMMAND = "cli/test_listeners.py::test_"
 DOUBT = RULES + "a_doubt_is_no_yes"
 LIMITED = COMMAND + "a_limited_reader_sees_only_its_names"
 

@@ -8,7 +8,7 @@ WRITES = "trex_core/access/writes.py"
 REPLICA = "voters/server/replica.py"
 SYSTEM = "doors/test_system_authorities.py::test_"
 WRITTEN = "core/access/test_writes.py::test_"
-LIST = "src/trex_paxos/admin/test_revocation_list.py::test_"
+LIST = "admin/test_revocation_list.py::test_"
 
 _EDITS = (
     ("engine", "an engine's peer shows the certificate of a key", "src/trex_paxos/engine/connection.py", "self._tls.getpeercert(binary_form=True) not in self._trusted", "False", "engine/test_tcp_strangers.py::test_an_authority_of_the_system_admits_no_caller"),

@@ -6,7 +6,7 @@ from tests.mutants.tree import one
 COMMANDS = "src/trex_paxos/cli/commands/"
 EDITS = "src/trex_paxos/cli/edits.py"
 FILES = "src/trex_paxos/runtime/system/files.py"
-SLIPS = "src/trex_paxos/cli/keyfiles/test_slips.py::test_"
+SLIPS = "cli/keyfiles/test_slips.py::test_"
 DIALOGS = "dashboard/test_dialogs.py::test_"
 
 _EDITS = (

@@ -11,7 +11,7 @@ MUTANTS = (
         INSTALLER,
         "shutil.copystat(path, draft)",
         "draft.chmod(mode)",
-        "test_installer.py::test_etc_environment_keeps_its_mode_and_owner",
+        "deploy/test_installer.py::test_etc_environment_keeps_its_mode_and_owner",
     ),
     one(
         "deploy-unit-is-unmasked",
@@ -19,6 +19,6 @@ MUTANTS = (
         INSTALLER,
         "if not is_masked(unit.name):",
         "if True:",
-        "test_installer.py::test_a_masked_unit_stays_masked_and_is_not_stopped",
+        "deploy/test_installer.py::test_a_masked_unit_stays_masked_and_is_not_stopped",
     ),
 )

@@ -5,7 +5,7 @@ from tests.mutants.tree import one
 CHECK = "add_ons/service/testing/determinism.py"
 REPLAY = "add_ons/service/testing/replay.py"
 SURROUNDINGS = "add_ons/service/testing/surroundings.py"
-TESTS = "service/testing/test_determinism.py"
+TESTS = "add_ons/service/testing/test_determinism.py"
 LUCK = f"{TESTS}::test_what_two_processes_may_have_alike_by_luck_is_found"
 
 MUTANTS = (
@@ -63,6 +63,6 @@ MUTANTS = (
         "add_ons/service/snapshots/pieces.py",
         "in scrubbing(image):",
         "in [image]:",
-        "service/test_databases.py::test_a_snapshot_has_nothing_of_a_deleted_row",
+        "add_ons/service/test_databases.py::test_a_snapshot_has_nothing_of_a_deleted_row",
     ),
 )

@@ -13,7 +13,7 @@ MUTANTS = (
         KEYSPACE,
         "await self.listener.barrier(self.request_s)",
         "await self.listener.wait_ready(self.request_s)",
-        "etcd/test_kv.py::test_an_endpoint_sees_its_own_writes_and_others_only_after_a_barrier",
+        "add_ons/etcd/test_kv.py::test_an_endpoint_sees_its_own_writes_and_others_only_after_a_barrier",
     ),
     one(
         "etcd-large-deletion-is-a-gap",
@@ -21,7 +21,7 @@ MUTANTS = (
         HISTORY,
         "self.first = start + 1",
         "self.first = start",
-        "etcd/test_history.py::"
+        "add_ons/etcd/test_history.py::"
         "test_a_snapshot_after_a_large_deletion_lacks_that_revision_and_says_so",
     ),
     one(
@@ -30,7 +30,7 @@ MUTANTS = (
         KEYSPACE,
         "self.applied(self._written, ",
         "self.applied(0, ",
-        "etcd/test_kv.py::test_an_endpoint_sees_its_own_writes_and_others_only_after_a_barrier",
+        "add_ons/etcd/test_kv.py::test_an_endpoint_sees_its_own_writes_and_others_only_after_a_barrier",
     ),
     one(
         "etcd-future-without-barrier",
@@ -38,7 +38,7 @@ MUTANTS = (
         KV,
         "state is None or any(each.revision > state.revision for each in reads)",
         "state is None",
-        "etcd/test_kv.py::test_an_endpoint_sees_its_own_writes_and_others_only_after_a_barrier",
+        "add_ons/etcd/test_kv.py::test_an_endpoint_sees_its_own_writes_and_others_only_after_a_barrier",
     ),
     one(
         "etcd-unknown-is-no-leader",
@@ -46,7 +46,7 @@ MUTANTS = (
         KEYSPACE,
         "is_leaderless = had_no_effect(error) and",
         "is_leaderless = True and",
-        "etcd/test_kv.py::test_only_what_surely_was_not_done_is_no_leader",
+        "add_ons/etcd/test_kv.py::test_only_what_surely_was_not_done_is_no_leader",
     ),
     one(
         "etcd-caller-unchecked",
@@ -54,7 +54,7 @@ MUTANTS = (
         KEYSPACE,
         "grant_held_by(driver), caller.grant)",
         "grant_held_by(driver))",
-        "etcd/test_kv.py::test_a_caller_has_what_both_certificates_allow",
+        "add_ons/etcd/test_kv.py::test_a_caller_has_what_both_certificates_allow",
     ),
     one(
         "etcd-write-with-lost-read",
@@ -62,7 +62,7 @@ MUTANTS = (
         KV,
         "requests.TxnPlan(request, refused)",
         "plan",
-        "etcd/test_kv.py::test_a_write_with_a_read_beyond_the_history_is_not_applied",
+        "add_ons/etcd/test_kv.py::test_a_write_with_a_read_beyond_the_history_is_not_applied",
     ),
     one(
         "etcd-history-ignores-lag",
@@ -70,7 +70,7 @@ MUTANTS = (
         HISTORY,
         "            self._begin_after(skipped, revisions)\n",
         "            pass\n",
-        "etcd/test_history.py::test_whatever_is_skipped_the_history_agrees_with_every_state",
+        "add_ons/etcd/test_history.py::test_whatever_is_skipped_the_history_agrees_with_every_state",
     ),
     one(
         "etcd-history-before-raise",
@@ -78,7 +78,7 @@ MUTANTS = (
         HISTORY,
         "start if self._had_keys or deleted",
         "start if deleted",
-        "etcd/test_history.py::test_whatever_is_skipped_the_history_agrees_with_every_state",
+        "add_ons/etcd/test_history.py::test_whatever_is_skipped_the_history_agrees_with_every_state",
     ),
     one(
         "etcd-snapshot-without-deletions",
@@ -86,7 +86,7 @@ MUTANTS = (
         HISTORY,
         "(dict.fromkeys(deleted) | found)",
         "found",
-        "etcd/test_history.py::test_whatever_is_skipped_the_history_agrees_with_every_state",
+        "add_ons/etcd/test_history.py::test_whatever_is_skipped_the_history_agrees_with_every_state",
     ),
     one(
         "etcd-history-unpinned",
@@ -94,6 +94,6 @@ MUTANTS = (
         HISTORY,
         "(may_pin and oldest.revision > pinned) or ",
         "",
-        "etcd/test_kv.py::test_an_answer_is_of_its_slot_however_many_later_ones_were_applied",
+        "add_ons/etcd/test_kv.py::test_an_answer_is_of_its_slot_however_many_later_ones_were_applied",
     ),
 )

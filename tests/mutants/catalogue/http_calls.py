@@ -4,7 +4,7 @@ from tests.mutants.tree import one
 
 CALLS = "add_ons/service/listener/http_calls.py"
 RIGHTS = "listeners/writes/rights.py"
-OF_CALLS = "service/http/test_calls.py::test_"
+OF_CALLS = "add_ons/service/http/test_calls.py::test_"
 
 MUTANTS = (
     one(

@@ -3,7 +3,7 @@
 from tests.mutants.tree import one
 
 RULES = "src/trex_paxos/admin/ignore_rules.py"
-TEST = "src/trex_paxos/admin/test_ignore_files.py::test_"
+TEST = "admin/test_ignore_files.py::test_"
 RULE = "an image gets only the keys that the user has named"
 
 MUTANTS = (

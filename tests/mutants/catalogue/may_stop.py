@@ -4,7 +4,7 @@ from tests.mutants.tree import one
 
 SHOWING = "add_ons/node/core/showing.py"
 OF_THE_PART = "core/node/test_showing.py::test_"
-OVER_HTTP = "node/http/test_may_stop.py::test_an_open_request_for_work_is_no_sign_of_work"
+OVER_HTTP = "add_ons/node/http/test_may_stop.py::test_an_open_request_for_work_is_no_sign_of_work"
 
 MUTANTS = (
     one(

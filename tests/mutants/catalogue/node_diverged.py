@@ -4,7 +4,7 @@ from tests.mutants.tree import one
 
 _NODE = "add_ons/node/"
 _RULE = "a diverged node or gateway does not rely on its ring"
-_TESTS = "node/test_diverged.py::test_"
+_TESTS = "add_ons/node/test_diverged.py::test_"
 _ANSWERS = "a_node_answers_no_request_and_ends_none"
 _DIES_OF = {"write-counts-as-unsent": "NotCurrent"}
 

@@ -14,20 +14,20 @@ HOLDING = "add_ons/node/core/holding.py"
 PROCESS = "add_ons/node/core/process.py"
 RUNNER = "add_ons/node/core/runner.py"
 
-TEST = "node/test_guarantees.py::test_"
+TEST = "add_ons/node/test_guarantees.py::test_"
 WRITE = TEST + "a_write_is_acknowledged_only_when_all_live_owners_have_it"
 OWN = TEST + "a_node_answers_only_for_its_own_keys"
 RETURNING = TEST + "a_returning_node_answers_no_read"
 DELETED = TEST + "a_read_fails_if_the_deletion_of_its_key_has_begun_meanwhile"
 TAKEN = TEST + "a_node_answers_no_read_of_a_key_that_a_finished_plan_has_taken"
 
-STAMPS = "node/test_stamps.py::test_"
+STAMPS = "add_ons/node/test_stamps.py::test_"
 SILENCE = STAMPS + "a_silence_of_the_voters_is_followed_by_no_copy"
 CONFIRMED = STAMPS + "a_read_is_confirmed_by_all_owners_only_if_that_is_asked_for"
-FAULTS = "node/test_faults.py::test_"
+FAULTS = "add_ons/node/test_faults.py::test_"
 VANISHED = FAULTS + "a_node_whose_label_vanishes_answers_no_key_as_absent"
-DELETING = "node/test_deleting.py::test_"
-MISUSE = "node/test_misuse.py::test_"
+DELETING = "add_ons/node/test_deleting.py::test_"
+MISUSE = "add_ons/node/test_misuse.py::test_"
 
 MUTANTS = (
     # --- writes
@@ -211,7 +211,7 @@ MUTANTS = (
         NODE,
         "0, not restored,",
         "0, True,",
-        "node/test_labels.py::test_an_older_disk_of_the_same_node_is_no_source[blocking-restored]",
+        "add_ons/node/test_labels.py::test_an_older_disk_of_the_same_node_is_no_source[blocking-restored]",
     ),
     # --- copying and deleting
     one(
@@ -279,6 +279,6 @@ MUTANTS = (
         LEASE,
         "if self._announced != (holding.has_started, position.me.is_removed):",
         "if False:",
-        "node/test_lease.py::test_a_removal_wakes_the_watchers_once",
+        "add_ons/node/test_lease.py::test_a_removal_wakes_the_watchers_once",
     ),
 )

@@ -14,7 +14,7 @@ WORKER = "add_ons/partitions/client/worker.py"
 OF_ASSIGNMENT = "core/metadata/partitions/test_assignment.py::test_"
 OF_PLANNING = "core/metadata/partitions/test_planning.py::test_"
 OF_STEPS = "core/metadata/partitions/test_partition_steps.py::test_"
-SIMULATED = "partitions/simulation/test_scenes.py::test_"
+SIMULATED = "add_ons/partitions/simulation/test_scenes.py::test_"
 
 DEATHS = "add_ons/partitions/core/deaths.py"
 FAILURES = "add_ons/partitions/core/failures.py"
@@ -26,8 +26,8 @@ PARTITION = "add_ons/partitions/client/partition.py"
 POOLS = "add_ons/partitions/client/pool_threads.py"
 OF_RULES = "core/metadata/partitions/test_half_working.py::test_"
 OF_PLACING = "core/metadata/partitions/test_placing.py::test_"
-DAYS = "partitions/simulation/test_days.py::test_"
-HALF = "partitions/simulation/test_half_working.py::test_"
+DAYS = "add_ons/partitions/simulation/test_days.py::test_"
+HALF = "add_ons/partitions/simulation/test_half_working.py::test_"
 GUARD = "trex_core/metadata/partitions/guard.py"
 OF_GUARD = "core/metadata/partitions/test_guard.py::test_"
 
@@ -102,7 +102,7 @@ MUTANTS = (
         RUNS,
         "while self.partition.held and not self.partition.stopping.is_set():",
         "while not self.partition.stopping.is_set():",
-        "partitions/test_worker.py::test_a_function_is_not_called_again_on_a_lease_that_may_have_ended",
+        "add_ons/partitions/test_worker.py::test_a_function_is_not_called_again_on_a_lease_that_may_have_ended",
     ),
     one(
         "partitions-1-held-without-lease",
@@ -390,7 +390,7 @@ MUTANTS = (
         RUNS,
         "while self._grant.threads:",
         "while False:",
-        "partitions/test_threads.py::test_the_partition_moves_only_when_its_thread_has_ended",
+        "add_ons/partitions/test_threads.py::test_the_partition_moves_only_when_its_thread_has_ended",
     ),
     one(
         "partitions-1-any-lease-revoked",
@@ -398,7 +398,7 @@ MUTANTS = (
         GROUPS,
         "lease, (keys.prefix,))",
         "lease, ())",
-        "partitions/test_groups.py::test_end_hold_revokes_no_lease_that_holds_something_else",
+        "add_ons/partitions/test_groups.py::test_end_hold_revokes_no_lease_that_holds_something_else",
     ),
     one(
         "partitions-6-hidden-threads-unseen",
@@ -406,7 +406,7 @@ MUTANTS = (
         POOLS,
         "return id(mark) in await run_in_pool(marks_of_threads)",
         "return True",
-        "partitions/test_threads.py::test_a_worker_warns_if_a_tracer_hides_its_threads",
+        "add_ons/partitions/test_threads.py::test_a_worker_warns_if_a_tracer_hides_its_threads",
     ),
     one(
         "partitions-6-threads-of-anyio-not-probed",
@@ -414,7 +414,7 @@ MUTANTS = (
         POOLS,
         "await _is_seen(anyio.to_thread.run_sync) and await",
         "await",
-        "partitions/test_threads.py::test_a_worker_warns_if_anyio_has_moved_its_pool",
+        "add_ons/partitions/test_threads.py::test_a_worker_warns_if_anyio_has_moved_its_pool",
     ),
     one(
         "partitions-1-threads-of-anyio-unseen",
@@ -422,7 +422,7 @@ MUTANTS = (
         POOLS,
         '("concurrent.futures.thread", "anyio._backends._asyncio")',
         '("concurrent.futures.thread",)',
-        "partitions/test_worker.py::"
+        "add_ons/partitions/test_worker.py::"
         "test_a_thread_that_outlives_its_cancelled_task_keeps_the_partition",
     ),
     one(
@@ -551,7 +551,7 @@ MUTANTS = (
         RUNS,
         "in_pools=not self._ended_well",
         "in_pools=False",
-        "partitions/test_threads.py::"
+        "add_ons/partitions/test_threads.py::"
         "test_after_an_error_the_next_call_waits_for_the_thread_that_was_left",
     ),
     one(

@@ -3,7 +3,7 @@
 from tests.mutants.tree import one
 
 CONFIG = "src/trex_paxos/cli/commands/config.py"
-GONE = "test_released.py::test_nothing_that_was_released_is_gone"
+GONE = "released/test_released.py::test_nothing_that_was_released_is_gone"
 
 MUTANTS = (
     one(

@@ -12,14 +12,14 @@ PARSING = "src/trex_paxos/agent/render/parsing.py"
 SOURCES = "src/trex_paxos/agent/render/sources.py"
 TEMPLATE = "src/trex_paxos/agent/render/template.py"
 WORDS = "src/trex_paxos/agent/render/words.py"
-OF_TEMPLATE = "render/test_template.py::test_"
-OF_FOLLOWING = "render/test_following.py::test_"
-OF_EMPTY = "render/test_empty_rings.py::test_"
-OF_EXPIRED = "render/test_expired.py::test_"
-OF_FLAGS = "render/test_flags.py::test_"
-OF_PERMISSIONS = "render/test_permissions.py::test_"
+OF_TEMPLATE = "agent/render/test_template.py::test_"
+OF_FOLLOWING = "agent/render/test_following.py::test_"
+OF_EMPTY = "agent/render/test_empty_rings.py::test_"
+OF_EXPIRED = "agent/render/test_expired.py::test_"
+OF_FLAGS = "agent/render/test_flags.py::test_"
+OF_PERMISSIONS = "agent/render/test_permissions.py::test_"
 NO_PATH = OF_TEMPLATE + "no_path_leads_to_text_that_is_no_word"
-NO_JSON_PATH = "render/test_filters.py::test_json_brings_only_plain_words_into_a_file"
+NO_JSON_PATH = "agent/render/test_filters.py::test_json_brings_only_plain_words_into_a_file"
 TEXT = "a member's text stays text"
 
 MUTANTS = (
@@ -83,7 +83,7 @@ MUTANTS = (
         "src/trex_paxos/agent/render/skipping.py",
         "if self._has_skipped:",
         "if False:",
-        "render/test_cost.py::test_a_member_is_judged_in_the_place_that_it_finally_gets",
+        "agent/render/test_cost.py::test_a_member_is_judged_in_the_place_that_it_finally_gets",
         dies_of="RenderError",
     ),
     one(

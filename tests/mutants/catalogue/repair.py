@@ -5,9 +5,9 @@ from tests.mutants.tree import one
 REPAIR = "deploy/install/repair"
 REMAINS = f"{REPAIR}/remains.py"
 DELIVERY = f"{REPAIR}/on_server/delivery.py"
-TEST = "test_repair.py::test_"
-STEPS = "test_repair_steps.py::test_"
-POLICY = "test_recovery_policy.py::test_both_recoveries_refuse_and_choose_data_alike"
+TEST = "deploy/test_repair.py::test_"
+STEPS = "deploy/test_repair_steps.py::test_"
+POLICY = "deploy/test_recovery_policy.py::test_both_recoveries_refuse_and_choose_data_alike"
 
 MUTANTS = (
     one(

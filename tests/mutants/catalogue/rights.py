@@ -19,7 +19,7 @@ STATUS = RULE + "status_and_levels_hold_no_counts_and_no_other_names"
 VOTER = "voters/server/test_read_limits.py::test_"
 CUT = VOTER + "lists_and_ranges_are_cut_and_names_outside_are_refused"
 HIDDEN = VOTER + "the_claims_and_the_listeners_of_others_do_not_show"
-ISSUE = "src/trex_paxos/admin/test_authority.py::test_"
+ISSUE = "admin/test_authority.py::test_"
 
 _EDITS = (
     ("uri-drops-it", "the URI has the read prefixes", GRANTS, '    pairs += [("read", prefix) for prefix in grant.read_prefixes]\n', "", GRANT + "the_uri_keeps_limits_and_rights"),

@@ -9,7 +9,7 @@ MUTANTS = (
         "src/trex_paxos/cli/commands/cluster.py",
         ".after(slot_of_clock(time.time()))",
         "",
-        "src/trex_paxos/cli/test_recovery.py::test_a_restore_starts_above_those_of_earlier_hours",
+        "cli/test_recovery.py::test_a_restore_starts_above_those_of_earlier_hours",
     ),
     one(
         "restore-import-lowers-revisions",
@@ -17,6 +17,6 @@ MUTANTS = (
         "add_ons/etcd/cli/move.py",
         "if is_first and not self._permits.lower_revisions:",
         "if False:",
-        "etcd/moving/test_moving.py::test_only_the_first_import_needs_the_permission_for_lower_revisions",
+        "add_ons/etcd/moving/test_moving.py::test_only_the_first_import_needs_the_permission_for_lower_revisions",
     ),
 )

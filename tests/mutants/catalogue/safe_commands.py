@@ -7,11 +7,11 @@ COMMANDS = "src/trex_paxos/cli/commands/"
 EDITS = "src/trex_paxos/cli/edits.py"
 LIMIT = "src/trex_paxos/cli/read_limit.py"
 READING = "trex_core/access/reading.py"
-CLI = "src/trex_paxos/cli/test_cli.py::test_"
-BULK = "src/trex_paxos/cli/keyfiles/test_bulk.py::test_"
-LEASED = "src/trex_paxos/cli/keyfiles/test_leased_keys.py::test_"
-UPDATE = "src/trex_paxos/cli/test_members_update.py::test_"
-RIGHTS = "src/trex_paxos/cli/test_read_limit.py::test_"
+CLI = "cli/test_cli.py::test_"
+BULK = "cli/keyfiles/test_bulk.py::test_"
+LEASED = "cli/keyfiles/test_leased_keys.py::test_"
+UPDATE = "cli/test_members_update.py::test_"
+RIGHTS = "cli/test_read_limit.py::test_"
 OUTAGE = "e2e/security/test_outage_warnings.py::test_"
 
 _EDITS = (
@@ -29,7 +29,7 @@ _EDITS = (
     ("reissue-reads-all", "reissuing keeps the limit on reading", LIMIT, "\n    return previous.read_prefixes", "\n    return ()", RIGHTS + "a_user"),
     ("hidden-list-looks-empty", "a list with no readable part is refused", READING, "if not cut(grant, *range_of(prefix)):", "if False:", "core/test_reading.py::test_a_list_with_no_readable_part_is_refused"),
     ("hidden-range-looks-empty", "a range with no readable part is refused", READING, 'if not found and not "" < part.end <= part.start:', "if False:", "core/test_reading.py::test_a_range_with_no_readable_part_is_refused_in_a_transaction"),
-    ("renewal-extends-the-lifetime", "a renewal keeps the lifetime", "src/trex_paxos/admin/authority.py", "None if days == self.default_days", "None if days <= self.default_days", "src/trex_paxos/admin/test_authority.py::test_renewal_keeps_the_lifetime"),
+    ("renewal-extends-the-lifetime", "a renewal keeps the lifetime", "src/trex_paxos/admin/authority.py", "None if days == self.default_days", "None if days <= self.default_days", "admin/test_authority.py::test_renewal_keeps_the_lifetime"),
     ("revokes-the-majority", "stopping all writes needs --force", COMMANDS + "revoke.py", "    if not force:", "    if False:", OUTAGE + "revoking_a_voter_that_the_majority_needs_requires_force"),
     ("rotates-ahead-of-voters", "a step waits for the answering voters", "src/trex_paxos/cli/key_steps.py", "    if differing:", "    if False:", OUTAGE + "a_rotation_ahead_of_the_voters_is_refused"),
 )  # fmt: skip

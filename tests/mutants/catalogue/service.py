@@ -3,14 +3,14 @@
 from tests.mutants.tree import one
 
 _SERVICE = "add_ons/service/"
-_MACHINE, _STATE = "service/test_machine.py::test_", "service/test_state.py::test_"
+_MACHINE, _STATE = "add_ons/service/test_machine.py::test_", "add_ons/service/test_state.py::test_"
 _MOMENT = _MACHINE + "time_and_chance_come_from_the_log_also_after_a_restore"
 _LEVEL = _MACHINE + "a_command_of_a_new_level_waits_for_the_raise_at_old_and_new_replicas_alike"
 _EQUAL = _STATE + "equal_states_give_equal_bytes_and_come_back_whole"
-_DATABASES = "service/test_databases.py::test_"
+_DATABASES = "add_ons/service/test_databases.py::test_"
 _ROLLED_BACK = _DATABASES + "a_command_that_raises_loses_only_what_it_has_not_committed"
 _DATABASE = _STATE + "a_database_is_committed_after_every_command_and_restored_into_its_connection"
-_FAITHFUL = "service/test_faithful.py::test_"
+_FAITHFUL = "add_ons/service/test_faithful.py::test_"
 _LOST = _FAITHFUL + "a_snapshot_that_would_be_another_state_names_the_path"
 
 _RENAMED = _STATE + "a_renamed_field_is_refused_in_a_snapshot_and_in_the_log"
@@ -38,7 +38,7 @@ _ROWS = (
         "machine.py",
         "if crc32(name.encode()) in hashes:",
         "if False:",
-        "service/voter/test_service_levels.py::test_a_leader_refuses_a_call_that_would_stop_an_older_voter",
+        "add_ons/service/voter/test_service_levels.py::test_a_leader_refuses_a_call_that_would_stop_an_older_voter",
     ),
     (
         "time-goes-back",
@@ -110,7 +110,7 @@ _ROWS = (
         "definition/coroutines.py",
         "asyncio._set_running_loop(_LOOP)",
         "pass",
-        "service/test_async_methods.py::test_one_that_waits_raises_and_leaves_nothing_behind",
+        "add_ons/service/test_async_methods.py::test_one_that_waits_raises_and_leaves_nothing_behind",
     ),
     (
         "generator-is-left-to-the-loop",
@@ -118,7 +118,7 @@ _ROWS = (
         "definition/coroutines.py",
         "sys.set_asyncgen_hooks(None, None)",
         "pass",
-        "service/test_async_methods.py::test_it_sees_no_task_and_its_generators_are_closed_at_once",
+        "add_ons/service/test_async_methods.py::test_it_sees_no_task_and_its_generators_are_closed_at_once",
     ),
     (
         "failed-commit-stays-open",
@@ -174,7 +174,7 @@ _ROWS = (
         "calls/watching/observation.py",
         " or left.value < 2 * _OWN_ROOM",
         "",
-        "service/watching/test_watch.py::test_a_recursion_ends_at_the_same_depth",
+        "add_ons/service/watching/test_watch.py::test_a_recursion_ends_at_the_same_depth",
     ),
     (
         "watch-raises",
@@ -182,7 +182,7 @@ _ROWS = (
         "calls/watching/observation.py",
         "except Exception:  # noqa: BLE001 - it would",
         "except MemoryError:  # it would",
-        "service/watching/test_watch.py::test_a_fault_of_the_watch_does_not_reach_the_command",
+        "add_ons/service/watching/test_watch.py::test_a_fault_of_the_watch_does_not_reach_the_command",
     ),
     (
         "sets-stay-unsorted",
@@ -270,7 +270,7 @@ _ROWS = (
         "machine.py",
         "layout=head.layout,",
         'layout=b"",',
-        "service/test_versions.py::test_a_class_that_would_read_a_snapshot_otherwise_is_refused",
+        "add_ons/service/test_versions.py::test_a_class_that_would_read_a_snapshot_otherwise_is_refused",
     ),
     (
         "bucket-layout-is-not-checked",
@@ -278,7 +278,7 @@ _ROWS = (
         "snapshots/restoring.py",
         "layout = bytes(data)",
         "pass",
-        "service/test_versions.py::test_a_bucket_moves_only_to_a_class_that_reads_it_alike",
+        "add_ons/service/test_versions.py::test_a_bucket_moves_only_to_a_class_that_reads_it_alike",
     ),
     (
         "equal-hashes-reach-the-voter",
@@ -310,7 +310,7 @@ _ROWS = (
         "calls/outcomes.py",
         "is_old = level < SERVICES_LEVEL",
         "is_old = False",
-        "service/test_outcomes.py::test_below_its_level_the_result_is_that_of_the_last_release",
+        "add_ons/service/test_outcomes.py::test_below_its_level_the_result_is_that_of_the_last_release",
     ),
     (
         "exception-by-its-name",

@@ -11,7 +11,7 @@ MUTANTS = (
         _SERVICE + "calls/long_requests.py",
         "call, is_logged=True)",
         "call, is_logged=False)",
-        "service/test_steps.py::test_a_call_over_the_budget_is_not_proposed_but_is_applied_from_the_log",
+        "add_ons/service/test_steps.py::test_a_call_over_the_budget_is_not_proposed_but_is_applied_from_the_log",
         dies_of="ClassTooOld",
     ),
     one(
@@ -20,7 +20,7 @@ MUTANTS = (
         "add_ons/service/voter/long_calls.py",
         "client not in self._commands and not is_long",
         "not is_long",
-        "service/voter/test_long_calls.py::test_the_loop_answers_while_a_call_is_read",
+        "add_ons/service/voter/test_long_calls.py::test_the_loop_answers_while_a_call_is_read",
     ),
     one(
         "constraints-in-the-log",
@@ -28,7 +28,7 @@ MUTANTS = (
         _SERVICE + "definition/methods.py",
         "if codec.constraints and not is_logged and not is_below_6:",
         "if not is_below_6:",
-        "service/test_constraints.py::test_a_constraint_is_checked_by_each_way_in_but_not_in_the_log",
+        "add_ons/service/test_constraints.py::test_a_constraint_is_checked_by_each_way_in_but_not_in_the_log",
         dies_of="ClassTooOld",
     ),
     one(
@@ -37,7 +37,7 @@ MUTANTS = (
         _SERVICE + "machine.py",
         "if request.is_masked:",
         "if False:",
-        "service/test_hiding.py::test_it_sees_what_pydantic_shows_and_a_proxy_gets_all",
+        "add_ons/service/test_hiding.py::test_it_sees_what_pydantic_shows_and_a_proxy_gets_all",
     ),
     one(
         "masked-command-below-level-7",
@@ -45,6 +45,6 @@ MUTANTS = (
         _SERVICE + "calls/long_requests.py",
         "if call.is_masked and not _may_mask(method, level):",
         "if False:",
-        "service/test_hiding.py::test_below_level_7_no_command_is_masked_since_an_older_voter_would_keep_another_result",
+        "add_ons/service/test_hiding.py::test_below_level_7_no_command_is_masked_since_an_older_voter_would_keep_another_result",
     ),
 )

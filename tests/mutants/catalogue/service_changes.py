@@ -3,8 +3,8 @@
 from tests.mutants.tree import one
 
 _SNAPSHOTS = "add_ons/service/snapshots/"
-_TEST = "service/test_migration.py::test_"
-_VERSIONS = "service/objects/test_new_versions.py::test_"
+_TEST = "add_ons/service/test_migration.py::test_"
+_VERSIONS = "add_ons/service/objects/test_new_versions.py::test_"
 _MISREAD = _VERSIONS + "what_would_be_misread_stops_the_start"
 _WRONG = _TEST + "a_wrong_hook_stops_the_start"
 _UNSEEN = _TEST + "an_attribute_that_an_object_would_not_see_stops_the_start"
@@ -40,7 +40,7 @@ _GUARDS = {
             "any-layout",
             _STATE,
             "faults := _faults_of",
-            "service/test_versions.py::test_a_class_that_would_read_a_snapshot_otherwise_is_refused",
+            "add_ons/service/test_versions.py::test_a_class_that_would_read_a_snapshot_otherwise_is_refused",
         ),
     ),
     "what the hook returns is checked": (

@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-_VALUES, _TEST = "add_ons/service/values/", "service/test_kept.py::test_"
+_VALUES, _TEST = "add_ons/service/values/", "add_ons/service/test_kept.py::test_"
 
 MUTANTS = (
     one(

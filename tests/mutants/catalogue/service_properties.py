@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-_SERVICE, _TEST = "add_ons/service/", "service/test_properties.py::test_"
+_SERVICE, _TEST = "add_ons/service/", "add_ons/service/test_properties.py::test_"
 _SUPPORTED = _TEST + "what_is_supported_comes_back_without_an_alarm_or_a_hook"
 _VERSIONS = _TEST + "a_new_version_reads_the_same_state_or_is_refused"
 _RULES = {

@@ -2,8 +2,8 @@
 
 from tests.mutants.tree import one
 
-_TESTS = "service/tools/test_rehearse.py::"
-_EDITS = "service/test_edits.py::"
+_TESTS = "add_ons/service/tools/test_rehearse.py::"
+_EDITS = "add_ons/service/test_edits.py::"
 _NAMED = _EDITS + "test_each_edit_is_named"
 _CANNOT_TELL = _EDITS + "test_without_a_source_or_fingerprints_the_rehearsal_cannot_tell"
 _TRUE = "the rehearsal never says unchanged of something changed"

@@ -3,9 +3,9 @@
 from tests.mutants.tree import one
 
 _SERVICE = "add_ons/service/"
-_TRIAL, _OBJECTS = "service/test_trial.py::test_", "service/objects/test_"
+_TRIAL, _OBJECTS = "add_ons/service/test_trial.py::test_", "service/objects/test_"
 _WIDE = (
-    "service/test_properties.py::"
+    "add_ons/service/test_properties.py::"
     "test_at_level_7_only_a_wrong_hook_is_refused_and_the_rest_comes_back_exactly"
 )
 _DIFFERENCES = _TRIAL + "the_verifier_names_the_place_of_each_difference"
@@ -22,7 +22,10 @@ _STRICT = _TRIAL + "the_trial_finds_what_a_codec_loses"
 _UNLISTED = "not self.is_listed(module):\n            raise self._unlisted(module, path)\n        "
 _COMPARING = "context.run(comparing)"
 _TRUSTING = 'Findings("", [])'
-_HOOKS, _PROCESSES = "service/test_copy_hooks.py::test_", "service/test_trial_processes.py::test_"
+_HOOKS, _PROCESSES = (
+    "add_ons/service/test_copy_hooks.py::test_",
+    "add_ons/service/test_trial_processes.py::test_",
+)
 _ABORTED = _PROCESSES + "a_trial_that_is_aborted_does_not_count_and_is_no_failure_of_the_typed_form"
 _DESCRIPTORS = _PROCESSES + "no_child_holds_a_descriptor_of_its_parent"
 _REPLACED = (
@@ -32,7 +35,7 @@ _SINGLETON = _HOOKS + "no_snapshot_hash_or_check_restores_into_a_live_singleton"
 _LOSS = _HOOKS + "what_a_hook_loses_fails_the_snapshot_but_no_lock_logger_or_cache"
 _DECLARED = _HOOKS + "the_advised_declaration_ends_the_failure_also_for_subclasses"
 _LATE = _TRIAL + "a_form_that_fails_late_is_never_replaced_by_one_of_a_later_state"
-_FORKS = "service/test_trial_forks.py::test_"
+_FORKS = "add_ons/service/test_trial_forks.py::test_"
 _RUN_HERE = "return function(self._service, *args)"
 
 _ROWS = {

@@ -3,8 +3,10 @@
 from tests.mutants.tree import one
 
 COMMANDS = "add_ons/service/cli/shards.py"
-FAULTS = "service/tools/test_shards.py::test_faults_are_noticed_and_repaired_only_with_consent"
-GROUPS = "service/tools/test_groups.py::test_"
+FAULTS = (
+    "add_ons/service/tools/test_shards.py::test_faults_are_noticed_and_repaired_only_with_consent"
+)
+GROUPS = "add_ons/service/tools/test_groups.py::test_"
 
 MUTANTS = (
     one(
@@ -45,6 +47,6 @@ MUTANTS = (
         "add_ons/service/listener/read_replica.py",
         "found := machine.instance_of(bucket), Moved",
         "found := machine.instance.instances.get(bucket) or machine.instance_of(bucket), Moved",
-        "service/testing/test_sharded.py::test_a_replica_answers_only_while_its_group_serves_the_bucket",
+        "add_ons/service/testing/test_sharded.py::test_a_replica_answers_only_while_its_group_serves_the_bucket",
     ),
 )

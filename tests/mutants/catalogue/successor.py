@@ -11,7 +11,7 @@ MUTANTS = (
         SUCCESSOR,
         "each.revoked or () for each in knowing",
         "() for each in knowing",
-        "src/trex_paxos/admin/test_successor.py::test_revoked_and_expired_holders_are_left_out_and_named",
+        "admin/test_successor.py::test_revoked_and_expired_holders_are_left_out_and_named",
     ),
     one(
         "like-renews-the-expired",
@@ -19,7 +19,7 @@ MUTANTS = (
         SUCCESSOR,
         "holder.not_after_s <= time.time() and not is_standard",
         "False",
-        "src/trex_paxos/admin/test_successor.py::test_revoked_and_expired_holders_are_left_out_and_named",
+        "admin/test_successor.py::test_revoked_and_expired_holders_are_left_out_and_named",
     ),
     one(
         "like-ignores-the-old-folder",
@@ -27,7 +27,7 @@ MUTANTS = (
         SUCCESSOR,
         "last.is_current and last in valid",
         "False",
-        "src/trex_paxos/admin/test_successor.py::test_a_folder_gets_no_wider_rights_than_it_had",
+        "admin/test_successor.py::test_a_folder_gets_no_wider_rights_than_it_had",
     ),
     one(
         "like-widens-rights",
@@ -35,7 +35,7 @@ MUTANTS = (
         SUCCESSOR,
         "if _is_within(grant, limit) and (",
         "if (",
-        "src/trex_paxos/admin/test_successor.py::test_revoked_and_expired_holders_are_left_out_and_named",
+        "admin/test_successor.py::test_revoked_and_expired_holders_are_left_out_and_named",
     ),
     one(
         "like-keeps-removed-voters",
@@ -43,7 +43,7 @@ MUTANTS = (
         SUCCESSOR,
         'grant.role == "voter" and not is_needed',
         "False",
-        "src/trex_paxos/admin/test_successor.py::test_the_voters_are_those_of_the_backup",
+        "admin/test_successor.py::test_the_voters_are_those_of_the_backup",
     ),
     one(
         "like-repeats-fencing-tokens",
@@ -51,6 +51,6 @@ MUTANTS = (
         SUCCESSOR,
         "    return max(slots)\n",
         "    return 0\n",
-        "src/trex_paxos/admin/test_successor.py::test_a_second_restore_continues_above_the_first",
+        "admin/test_successor.py::test_a_second_restore_continues_above_the_first",
     ),
 )

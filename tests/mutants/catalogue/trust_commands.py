@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-TESTS = "src/trex_paxos/cli/test_trust.py::"
+TESTS = "cli/test_trust.py::"
 
 MUTANTS = (
     one(

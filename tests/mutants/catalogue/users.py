@@ -34,7 +34,7 @@ BOTH = UNIT + "a_certificate_and_a_password_can_both_be_demanded"
 UNSET = UNIT + "nobody_is_a_user_whose_password_is_not_set_yet"
 WAYS = "e2e/security/test_cert_auth.py::test_every_way_in_needs_both"
 ROLES = "add_ons/etcd/importer/roles.py"
-NO_WIDER = "etcd/tools/test_etcd_roles.py::test_no_right_is_wider_and_each_loss_is_named"
+NO_WIDER = "add_ons/etcd/tools/test_etcd_roles.py::test_no_right_is_wider_and_each_loss_is_named"
 
 # fmt: off
 MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
@@ -88,8 +88,8 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("foreign-by-tls", "TLS trusts no authority that has left --client-ca", CREDENTIALS, "self.context, self.validity = context, validity", "_, self.validity = context, validity", PORTS + "a_changed_bundle_is_read_again_and_a_bad_one_is_refused"),
     ("foreign-with-role", "a foreign certificate may name no role of the cluster", CERTIFICATES, 'raise ConfigError("the certificate claims a cluster role, but comes from another authority")', 'return Foreigner("x", read.not_valid_after_utc.timestamp())', SIGNED),
     ("foreign-without-tls", "--client-ca is refused where it would protect nothing", PORTS_SETUP, "if client_ca and not has_tls:", "if False:", USELESS),
-    ("before-no-login", "without users, the member list needs a certificate", "add_ons/etcd/guard.py", "users is not None and visitor.is_before_login", "visitor.is_before_login", "etcd/test_guard.py::test_only_probes_need_no_certificate"),
-    ("probe-of-a-page", "no web page reads a probe", "add_ons/etcd/guard.py", "                guard.check_page(shown)\n", "", "etcd/test_guard.py::test_only_probes_need_no_certificate"),
+    ("before-no-login", "without users, the member list needs a certificate", "add_ons/etcd/guard.py", "users is not None and visitor.is_before_login", "visitor.is_before_login", "add_ons/etcd/test_guard.py::test_only_probes_need_no_certificate"),
+    ("probe-of-a-page", "no web page reads a probe", "add_ons/etcd/guard.py", "                guard.check_page(shown)\n", "", "add_ons/etcd/test_guard.py::test_only_probes_need_no_certificate"),
     ("ceiling-unread", "the limit of the write credentials is read", CERTIFICATES, "        return self._grant\n", "        return None\n", READS + "[users]"),
     ("ceiling-needs-writes", "the write credentials limit an HTTP port that only reads", PORTS_SETUP, "if (etcd or http_write) and (", "if http_write and (", READS + "[users]"),
     ("ceiling-on-unix", "the write credentials do not limit a Unix socket", PORTS_SETUP, " and not web.http.startswith(UNIX)", "", READS + "[unix]"),

@@ -6,8 +6,8 @@ FRONT = "src/trex_paxos/cli/wrapper/front.py"
 JOB = "src/trex_paxos/cli/wrapper/job.py"
 KEEPER = "src/trex_paxos/cli/wrapper/keeper.py"
 TREES = "add_ons/partitions/cli/trees.py"
-TESTS = "src/trex_paxos/cli/test_locks.py"
-PARTITIONS = "partitions/tools/test_partitions.py"
+TESTS = "cli/test_locks.py"
+PARTITIONS = "add_ons/partitions/tools/test_partitions.py"
 
 MUTANTS = (
     one(
@@ -64,7 +64,7 @@ MUTANTS = (
         TREES,
         "if not lease.held:",
         "if False:",
-        "partitions/tools/test_partition_views.py::test_sigkill_comes_before_a_lost_lease_ends",
+        "add_ons/partitions/tools/test_partition_views.py::test_sigkill_comes_before_a_lost_lease_ends",
     ),
     one(
         "handover-before-sigkill",
@@ -72,6 +72,6 @@ MUTANTS = (
         KEEPER,
         " - overdue_s(held))",
         ")",
-        "src/trex_paxos/cli/test_locks.py::test_a_pause_counts_towards_the_time_that_a_command_has_to_stop",
+        "cli/test_locks.py::test_a_pause_counts_towards_the_time_that_a_command_has_to_stop",
     ),
 )

@@ -9,9 +9,9 @@ RECEIPTS = "listeners/writes/receipts.py"
 RIGHTS = "listeners/writes/rights.py"
 ROUTES = "listeners/writes/routes.py"
 SENDER = "listeners/writes/sender.py"
-OF_ONCE = "writes/test_once.py::test_"
-OF_RIGHTS = "writes/test_rights.py::test_"
-OF_ROUTES = "writes/test_routes.py::test_"
+OF_ONCE = "listeners/writes/test_once.py::test_"
+OF_RIGHTS = "listeners/writes/test_rights.py::test_"
+OF_ROUTES = "listeners/writes/test_routes.py::test_"
 
 MUTANTS = (
     one(
@@ -20,7 +20,7 @@ MUTANTS = (
         ROUTES,
         "if slot <= reached]",
         "]",
-        "writes/test_routes.py::test_a_slot_in_the_future_matches_nothing[config/ahead-v]",
+        "listeners/writes/test_routes.py::test_a_slot_in_the_future_matches_nothing[config/ahead-v]",
     ),
     one(
         "write-of-a-page",

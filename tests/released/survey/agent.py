@@ -6,9 +6,9 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from tests.helpers.waiting import until
 from tests.released.survey import ports
 from tests.released.survey.session import PATIENT_S, Session
-from tests.waiting import until
 
 FILE = """
 http = "{http}"

@@ -12,9 +12,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from tests.helpers.waiting import until
 from tests.released.survey import agent
 from tests.released.survey.session import PATIENT_S, Session
-from tests.waiting import until
 
 TRANSACTION = {
     "compare": [{"config": "colour", "exists": True}],

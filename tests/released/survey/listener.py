@@ -9,10 +9,10 @@ import json
 from pathlib import Path
 from typing import Any
 
+from tests.helpers.waiting import until
 from tests.released.survey import ports
 from tests.released.survey.data import TRANSACTION
 from tests.released.survey.session import PATIENT_S, Port, Session, options
-from tests.waiting import until
 
 COLUMNS = "SELECT table_name, column_name FROM information_schema.columns"
 FUNCTIONS = {

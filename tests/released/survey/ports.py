@@ -10,9 +10,9 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
+from tests.helpers.waiting import until
 from tests.released.survey import json_keys, variables
 from tests.released.survey.session import Port, Session
-from tests.waiting import until
 
 NOT_SERVED = {404, 405, 501}
 ETCD_VERSIONS = ("v3", "v3beta", "v3alpha")

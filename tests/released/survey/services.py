@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from tests.helpers.waiting import until
 from tests.released.survey import ports
 from tests.released.survey.session import Session
-from tests.waiting import until
 
 LATE_METRICS = ("trex_service_state_bytes", "trex_service_buckets", "trex_snapshot_age_seconds")
 SERVICE = """

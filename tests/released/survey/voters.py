@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+from tests.helpers.waiting import until
 from tests.released.survey import ports
 from tests.released.survey.session import Session, options
-from tests.waiting import until
 
 LATE_METRICS = ("trex_snapshot_age_seconds",)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.partitions.simulation.network import Network
+from tests.add_ons.partitions.simulation.network import Network
 from tests.simulator.members.check_rules import OVERDUE_S, judge_rest
 from tests.simulator.members.judge import Judge
 from tests.simulator.members.programs import Machine, Server

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import anyio
 
-from tests.partitions.simulation.process import Process
+from tests.add_ons.partitions.simulation.process import Process
 from trex_paxos.client.holding.health import Outcome
 from trex_paxos.client.holding.probes import CheckFailedError
 from trex_paxos.core.metadata.commands import MemberUpdate, encode_command

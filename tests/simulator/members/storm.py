@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from tests.partitions.simulation.network import running
+from tests.add_ons.partitions.simulation.network import running
 from tests.simulator.members import programs
 from tests.simulator.members.fleet import FAULT_S_MAX, Fleet
 from tests.simulator.members.programs import Operator, Server

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from tests.partitions.simulation.voters import LEADER, Voters
+from tests.add_ons.partitions.simulation.voters import LEADER, Voters
 from trex_paxos.core.metadata.commands import decode_command
 from trex_paxos.core.metadata.members.controller import MemberController
 from trex_paxos.core.metadata.members.memory import MarkMemory

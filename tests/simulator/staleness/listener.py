@@ -13,7 +13,7 @@ from functools import partial
 from types import SimpleNamespace
 from unittest.mock import patch
 
-from tests.partitions.simulation.clock import Loop
+from tests.add_ons.partitions.simulation.clock import Loop
 from tests.simulator.staleness.network import Followers, LocalClock, Process
 from trex_paxos.core.access import Grant, Holder
 from trex_paxos.core.stream import learner

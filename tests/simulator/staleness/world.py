@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from functools import partial
 from unittest.mock import patch
 
-from tests.partitions.simulation.clock import Clock
+from tests.add_ons.partitions.simulation.clock import Clock
 from tests.simulator.staleness.judge import Judge
 from tests.simulator.staleness.listener import Listener, installed
 from tests.simulator.staleness.voter import Voter

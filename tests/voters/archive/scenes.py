@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.credentials import papers
+from tests.helpers.credentials import papers
 from tests.voters.storage.journals import CLUSTER, SEGMENT_BYTES, VOTER, Writer
 from trex_paxos.core.access import voter_name
 from trex_paxos.core.chain import chain_run, chain_start

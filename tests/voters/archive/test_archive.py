@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tests.credentials import folder, issue, papers
+from tests.helpers.credentials import folder, issue, papers
 from tests.voters.archive.scenes import (
     CONFIG,
     GENESIS,

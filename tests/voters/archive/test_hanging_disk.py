@@ -12,10 +12,10 @@ import pytest
 from msgspec.structs import replace
 
 from tests.core.monitoring.test_vitals import VOTER_2
-from tests.credentials import held
+from tests.helpers.credentials import held
+from tests.helpers.waiting import until_async
 from tests.voters.archive.scenes import CONFIG, WHO, scene
 from tests.voters.hanging import Hang
-from tests.waiting import until_async
 from trex_paxos.core.monitoring.vitals import encode_vitals
 from trex_paxos.core.wire.messages import (
     AcceptedRequest,

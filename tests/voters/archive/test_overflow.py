@@ -12,10 +12,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.credentials import on_stream, papers
+from tests.helpers.credentials import on_stream, papers
+from tests.helpers.waiting import until_async
 from tests.runtime.test_fanout import CLUSTER, LISTENER, WHO, node, received
 from tests.voters.archive.test_stream_relay import report
-from tests.waiting import until_async
 from trex_paxos.core.wire.frames import Identity, encode_body
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,

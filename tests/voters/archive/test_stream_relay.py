@@ -12,11 +12,11 @@ import pytest
 from anyio import wait_readable
 from msgspec.structs import replace
 
-from tests.credentials import folder, held, on_stream, papers, stream_opener
 from tests.e2e.harness import put
+from tests.helpers.credentials import folder, held, on_stream, papers, stream_opener
+from tests.helpers.waiting import until_async
 from tests.runtime.test_fanout import CLUSTER, node
 from tests.voters.here import SOON_S, Here, some_cluster
-from tests.waiting import until_async
 from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.wire.frames import Identity, decode_stream, encode_body

@@ -12,10 +12,10 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from tests.credentials import folder, issue, papers
+from tests.helpers.credentials import folder, issue, papers
+from tests.helpers.waiting import until_async
 from tests.voters.client_server import client_server
 from tests.voters.here import SOON_S, some_cluster
-from tests.waiting import until_async
 from trex_paxos.admin import authority
 from trex_paxos.core.access import Grant, holder_of
 from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE

@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from tests.credentials import papers
+from tests.helpers.credentials import papers
 from tests.listeners.backbone import make_cluster
 from tests.voters.here import SOON_S
 from trex_paxos.core.wire.frames import Channel

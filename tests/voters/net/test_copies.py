@@ -6,7 +6,7 @@ import asyncio
 import socket
 from collections import Counter
 
-from tests.credentials import papers, stream_ring
+from tests.helpers.credentials import papers, stream_ring
 from tests.voters.here import SOON_S, some_cluster
 from trex_paxos.core.cluster import address_mark
 from trex_paxos.core.wire.address_marks import Marks

@@ -15,12 +15,12 @@ from unittest.mock import patch
 import msgspec
 import pytest
 
-from tests.credentials import issue, on_stream, papers, stream_opener
-from tests.network import ip, make_interface, own_network
-from tests.slow import SlowTurns
-from tests.stream_server import StreamServer
+from tests.helpers.credentials import issue, on_stream, papers, stream_opener
+from tests.helpers.network import ip, make_interface, own_network
+from tests.helpers.slow import SlowTurns
+from tests.helpers.stream_server import StreamServer
+from tests.helpers.waiting import until_async
 from tests.voters.here import SOON_S, some_cluster
-from tests.waiting import until_async
 from trex_paxos.core.access import Grant, voter_name
 from trex_paxos.core.paxos.state import Receive
 from trex_paxos.core.stream.read_batching import ALONE_MAX

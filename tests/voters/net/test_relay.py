@@ -6,8 +6,8 @@ from contextlib import AsyncExitStack
 
 import pytest
 
+from tests.helpers.waiting import until_async
 from tests.voters.cut_clients import SOON_S, trio  # noqa: F401
-from tests.waiting import until_async
 from trex_paxos.client.driver.connection import _LinkLost
 from trex_paxos.core.metadata.commands import ConfigGet, encode_question
 from trex_paxos.core.wire.messages import Answer, Query, RefusalReason, RelayRequest, StatusRequest

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from tests.credentials import folder
-from tests.dashboard.admin.test_restore_machines import diary
+from tests.admin.test_restore_machines import diary
+from tests.helpers.credentials import folder
 from tests.listeners.nodes import NodeFeed
 from tests.voters.here import Here, some_cluster
 from trex_paxos.admin.backup import take_stored

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from tests.command import Ran
+from tests.helpers.command import Ran
 from tests.voters.here import some_cluster
 from trex_paxos.admin.cluster_init import file_of
 from trex_paxos.core.chain import chain_run

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from tests.command import Ran
+from tests.helpers.command import Ran
 from tests.voters.adder import Adder
 from tests.voters.here import SOON_S
 from trex_paxos import connect_service, open_driver, open_replica

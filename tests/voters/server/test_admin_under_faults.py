@@ -5,13 +5,13 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
+from tests.helpers.waiting import until_async
 from tests.voters.asker import Asker
 from tests.voters.cut_clients import close_client_port
 from tests.voters.hanging import Hang
 from tests.voters.here import SOON_S, Here, some_cluster
 from tests.voters.server.test_stalled_disks import stalled
-from tests.waiting import until_async
 from trex_paxos.core.access import REVOKED_KEY
 from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.paxos.state import Receive

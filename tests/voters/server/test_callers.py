@@ -8,7 +8,7 @@ import pytest
 
 from tests.core.runs import BALLOT, OPEN, START, outcomes
 from tests.core.test_who import PUT, raised
-from tests.credentials import issue, stream_ring
+from tests.helpers.credentials import issue, stream_ring
 from tests.voters.net.test_clients import desk
 from tests.voters.server.test_leadership import caller
 from trex_paxos.core.access import Grant

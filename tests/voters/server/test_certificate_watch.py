@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.outside import authority
+from tests.helpers.outside import authority
 from trex_paxos.core.access import Grant, Holder
 from trex_paxos.core.access.issuers import authority_id
 from trex_paxos.core.access.outside import NO_RULES

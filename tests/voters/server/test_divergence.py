@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.voters.asker import changed
 from tests.voters.here import SOON_S, Here, some_cluster
 from trex_paxos.client import connect

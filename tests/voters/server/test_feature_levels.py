@@ -7,7 +7,7 @@ import itertools
 import msgspec
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
 from trex_paxos.client import Failed, Rejected, connect
 from trex_paxos.client.driver.driver import open_driver

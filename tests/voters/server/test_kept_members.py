@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
+from tests.client.clients import client_of, here  # noqa: F401 - a fixture
 from tests.core.metadata.members.controlled import joining, kept
-from tests.credentials import issue
-from tests.voters.client.clients import client_of, here  # noqa: F401 - a fixture
+from tests.helpers.credentials import issue
 from tests.voters.here import SOON_S, some_cluster
 from tests.voters.server.test_leadership import Timekeeper, caller
 from trex_paxos.core.access import Grant

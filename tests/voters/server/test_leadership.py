@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.work import Work
+from tests.helpers.work import Work
 from trex_paxos.core.chain import FixedRun, chain_run
 from trex_paxos.core.metadata.commands import LeaseGrant, LeaseRevoke, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine

@@ -8,7 +8,8 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
+from tests.helpers.waiting import until_async
 from tests.voters.asker import changed
 from tests.voters.here import SOON_S, Here, some_cluster
 from tests.voters.server.test_divergence import (
@@ -20,7 +21,6 @@ from tests.voters.server.test_divergence import (
     short_seconds,  # noqa: F401
     snapshots_only,  # noqa: F401
 )
-from tests.waiting import until_async
 from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.request_errors import Failed
 from trex_paxos.voters.server.startup import format_voter

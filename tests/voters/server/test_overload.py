@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
 from trex_paxos.core.monitoring.alarms import OVERLOAD_S
 from trex_paxos.core.wire.messages import FLEET, Overload, Query, Renew, StatusRequest

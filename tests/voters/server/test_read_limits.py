@@ -9,7 +9,7 @@ import anyio
 import msgspec
 import pytest
 
-from tests.credentials import folder, issue
+from tests.helpers.credentials import folder, issue
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata import commands

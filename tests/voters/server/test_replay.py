@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.voters.adder import Adder
 from tests.voters.here import SOON_S, Here, some_cluster
 from trex_paxos import connect_service, open_driver

@@ -11,11 +11,11 @@ import pytest
 from msgspec.structs import replace
 
 from tests.core.wire.fragments import fragments
+from tests.helpers.waiting import until_async
 from tests.simulator.options import draw
 from tests.simulator.voter import Voter
 from tests.simulator.world import World
 from tests.voters.cut_clients import trio  # noqa: F401
-from tests.waiting import until_async
 from trex_paxos.core.paxos.algorithm import step
 from trex_paxos.core.paxos.state import Ended, Tick
 from trex_paxos.core.wire.frames import Channel, Identity

@@ -10,7 +10,7 @@ import anyio
 import pytest
 from msgspec.structs import replace
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.voters.adder import Adder
 from tests.voters.here import SOON_S, Here, some_cluster
 from trex_paxos import connect, open_driver

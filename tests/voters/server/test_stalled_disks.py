@@ -7,11 +7,11 @@ from functools import partial
 
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
+from tests.helpers.waiting import until_async
 from tests.voters.asker import Asker
 from tests.voters.hanging import Hang
 from tests.voters.here import SOON_S, Here, some_cluster
-from tests.waiting import until_async
 from trex_paxos.core.access import REVOKED_KEY
 from trex_paxos.core.metadata.commands import ConfigGet, encode_question
 from trex_paxos.core.wire.messages import Answer, Query

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 from msgspec.structs import replace
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
 from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.paxos.state import Ack, CatchupState, Config, Follower, Leader, first_state

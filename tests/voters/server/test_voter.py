@@ -16,7 +16,8 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from tests.credentials import folder, issue, on_stream, papers, stream_opener
+from tests.helpers.credentials import folder, issue, on_stream, papers, stream_opener
+from tests.helpers.waiting import until_async
 from tests.voters.asker import Asker, held_by, opening, put
 from tests.voters.here import (
     SOON_S,
@@ -25,7 +26,6 @@ from tests.voters.here import (
     no_archive,
     some_cluster,
 )
-from tests.waiting import until_async
 from trex_paxos.client import NoQuorum, OutcomeUnknown, connect
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text, voter_name
 from trex_paxos.core.metadata.commands import (

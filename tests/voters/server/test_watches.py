@@ -5,7 +5,7 @@ from __future__ import annotations
 import anyio
 import pytest
 
-from tests.credentials import folder
+from tests.helpers.credentials import folder
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
 from trex_paxos.client.driver import driver as driver_module
 from trex_paxos.core.wire.messages import Await

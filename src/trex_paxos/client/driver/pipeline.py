@@ -13,7 +13,7 @@ command to be sent again. A command is *given up* when its caller stops waiting 
 The pipeline also decides what a client may report about a command: that it is done, that it
 definitely was not proposed, or that its outcome is unknown. It uses no sockets, clocks or tasks.
 
-Rules, each tested in tests/voters/driver/test_pipeline.py:
+Rules, each tested in tests/client/driver/test_pipeline.py:
 
 - PL1. A command gets the next sequence number when it is first sent. An unsent command uses none.
 - PL2. If a copy was *surely not proposed* (refused, or committed behind a gap), that command and

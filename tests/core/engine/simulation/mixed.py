@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 from tests.core.engine.simulation.host import Host
 from tests.core.engine.simulation.world import CLUSTER, World
-from tests.releases import LAST, check_out
+from tests.helpers.releases import LAST, check_out
 from trex_paxos.core.engine.records import read_records
 from trex_paxos.core.engine.results import stored_checksums
 from trex_paxos.engine import Engine, EngineStatus

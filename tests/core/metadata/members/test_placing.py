@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.core.metadata.members.test_routing import CONDITIONS, EDGES, KEYS, member
-from tests.work import Work
+from tests.helpers.work import Work
 from trex_paxos.core.metadata.members import tokens
 from trex_paxos.core.metadata.members.placing import Placing
 from trex_paxos.core.metadata.members.table import EMPTY_TABLE

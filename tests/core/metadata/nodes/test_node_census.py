@@ -7,7 +7,7 @@ import random
 import pytest
 
 from tests.core.metadata.nodes.logs import NodeLog, StampedLog
-from tests.work import Work
+from tests.helpers.work import Work
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.nodes import transitions

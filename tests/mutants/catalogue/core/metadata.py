@@ -494,6 +494,6 @@ MUTANTS = (
         "voters/server/replica.py",
         "is_hidden = why_not_answer(grant, state, query)",
         'is_hidden = ""',
-        "src/trex_paxos/client/test_paging.py::test_an_earlier_state_shows_no_ring_that_was_unreadable_then",
+        "client/test_paging.py::test_an_earlier_state_shows_no_ring_that_was_unreadable_then",
     ),
 )

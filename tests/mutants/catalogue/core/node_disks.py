@@ -8,8 +8,8 @@ PROCESS = "add_ons/node/core/process.py"
 STEPS = "trex_core/metadata/nodes/steps.py"
 TRANSFERS = "add_ons/node/core/transfers.py"
 
-STORY = "node/simulation/test_leases_and_plans.py::test_"
-DISKS = "node/simulation/test_disks.py::test_"
+STORY = "add_ons/node/simulation/test_leases_and_plans.py::test_"
+DISKS = "add_ons/node/simulation/test_disks.py::test_"
 
 MUTANTS = (
     # --- data that the ring does not know

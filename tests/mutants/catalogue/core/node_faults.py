@@ -10,8 +10,8 @@ REPORTING = "add_ons/node/core/reporting.py"
 STEPS = "trex_core/metadata/nodes/steps.py"
 WRITING = "add_ons/node/core/writing.py"
 
-STAMPED = "node/simulation/test_stamps.py::test_"
-REPORTS = "node/simulation/test_reports.py::test_"
+STAMPED = "add_ons/node/simulation/test_stamps.py::test_"
+REPORTS = "add_ons/node/simulation/test_reports.py::test_"
 
 MUTANTS = (
     # --- who is reported

@@ -7,7 +7,7 @@ LAPSING = "add_ons/node/core/lapsing.py"
 REPORTING = "add_ons/node/core/reporting.py"
 WRITING = "add_ons/node/core/writing.py"
 
-LAPSES = "node/simulation/test_lapses.py::test_"
+LAPSES = "add_ons/node/simulation/test_lapses.py::test_"
 STALLS = LAPSES + "a_source_that_stalls_does_not_go_down_in_turn"
 FULL = LAPSES + "full_disks_are_shown_although_nobody_can_be_taken_out"
 GATEWAY = LAPSES + "a_gateway_that_alone_cannot_reach_a_node_does_not_get_it_taken_out"

@@ -5,7 +5,7 @@ from tests.mutants.tree import one
 ASKED = "trex_core/metadata/nodes/asked_settings.py"
 STEPS = "trex_core/metadata/nodes/steps.py"
 RULES = "trex_core/metadata/nodes/transitions.py"
-PLANS = "node/simulation/test_routine_plans.py::test_"
+PLANS = "add_ons/node/simulation/test_routine_plans.py::test_"
 LEVEL = "core/metadata/nodes/test_node_level_8.py::test_"
 RIGHT = PLANS + "only_settings_that_were_asked_for_with_the_right_are_applied"
 NO_SOURCE = PLANS + "a_disk_is_no_source_under_a_new_name_if_it_was_none"

@@ -11,8 +11,8 @@ VERSIONS = "add_ons/node/core/versions.py"
 VIEW = "trex_core/metadata/nodes/view.py"
 WRITING = "add_ons/node/core/writing.py"
 
-STAMPED = "node/simulation/test_stamps.py::test_"
-STORY = "node/simulation/test_leases_and_plans.py::test_"
+STAMPED = "add_ons/node/simulation/test_stamps.py::test_"
+STORY = "add_ons/node/simulation/test_leases_and_plans.py::test_"
 
 MUTANTS = (
     # --- ST10

@@ -9,7 +9,7 @@ FITNESS = "add_ons/node/core/fitness.py"
 OF_FAULTS = "core/node/test_taking_out.py::test_"
 OF_VIEWS = "core/node/test_freshness.py::test_"
 OF_READS = "core/node/test_read_pace.py::test_"
-SIMULATED = "node/simulation/test_stale_views.py::test_"
+SIMULATED = "add_ons/node/simulation/test_stale_views.py::test_"
 LEARNS = SIMULATED + "a_node_that_is_cut_off_learns_so_from_a_peer"
 
 MUTANTS = (
@@ -67,7 +67,7 @@ MUTANTS = (
         "add_ons/node/http/without_voters.py",
         "view.slot < ticket.peer_stamp",
         "False",
-        "node/http/test_stamped_nodes.py::test_a_node_whose_listener_is_cut_off_learns_so_from_a_peer",
+        "add_ons/node/http/test_stamped_nodes.py::test_a_node_whose_listener_is_cut_off_learns_so_from_a_peer",
     ),
     one(
         "views-read-waits-for-silent-owner",

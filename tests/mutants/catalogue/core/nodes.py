@@ -2,7 +2,7 @@
 
 A change to a node's steps gives each seed another history. So ``SEEDS`` runs all until one fails.
 If a mutant then survives, plant it, run ``just simulate nodes --seeds 1000``, and give the history
-that kills it a test of its own in ``tests/node/simulation/``.
+that kills it a test of its own in ``tests/add_ons/node/simulation/``.
 """
 
 from tests.mutants.tree import one
@@ -19,8 +19,8 @@ TRANSITIONS = NODES + "transitions.py"
 VIEW = NODES + "view.py"
 WRITING = "add_ons/node/core/writing.py"
 
-SEEDS = "node/test_simulation.py::test_no_write_is_lost_and_all_become_current"
-STORY = "node/simulation/test_leases_and_plans.py::test_"
+SEEDS = "add_ons/node/test_simulation.py::test_no_write_is_lost_and_all_become_current"
+STORY = "add_ons/node/simulation/test_leases_and_plans.py::test_"
 ROWS = "core/metadata/nodes/test_node_rows.py::test_"
 COPIES = "core/metadata/nodes/test_node_copying.py::test_"
 PLANS = "core/metadata/nodes/test_node_steps.py::test_"

@@ -12,7 +12,7 @@ WRITES = CASE + "every_write_keeps_the_rules"
 MODEL = CASE + "any_history_is_as_in_the_model[30]"
 ONE_SLOT = CASE + "a_member_leaves_one_ring_and_joins_another_in_one_slot"
 QUOTA = CASE + "the_quota_counts_each_ring_by_its_own_setting"
-CLIENT = "src/trex_paxos/client/test_rings.py::test_"
+CLIENT = "client/test_rings.py::test_"
 
 MUTANTS = (
     one(

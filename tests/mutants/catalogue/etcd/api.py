@@ -13,7 +13,7 @@ MUTANTS = (
         LEASES,
         " in known.items() if its.id in alive}",
         " in known.items()}",
-        "etcd/test_leases.py::test_an_endpoint_that_is_behind_calls_no_live_lease_gone",
+        "add_ons/etcd/test_leases.py::test_an_endpoint_that_is_behind_calls_no_live_lease_gone",
     ),
     one(
         "etcd-lease-gone-by-memory",
@@ -21,7 +21,7 @@ MUTANTS = (
         LEASES,
         "_leases(await self._keyspace.linearizable(), ids - ttls_s.keys())",
         "{}",
-        "etcd/test_leases.py::test_an_endpoint_that_is_behind_calls_no_live_lease_gone",
+        "add_ons/etcd/test_leases.py::test_an_endpoint_that_is_behind_calls_no_live_lease_gone",
     ),
     one(
         "etcd-lease-gone-once-proposed",
@@ -29,7 +29,7 @@ MUTANTS = (
         LEASES,
         "await asyncio.sleep(EXPIRING_S)",
         "return ttls_s",
-        "etcd/test_leases.py::test_a_lease_whose_expiry_is_only_proposed_is_not_gone",
+        "add_ons/etcd/test_leases.py::test_a_lease_whose_expiry_is_only_proposed_is_not_gone",
     ),
     one(
         "etcd-lease-renewed-by-a-reader",
@@ -37,7 +37,7 @@ MUTANTS = (
         LEASES,
         'not in ("writer", "admin")',
         'not in ("writer", "admin", "reader")',
-        "etcd/test_leases.py::test_rights",
+        "add_ons/etcd/test_leases.py::test_rights",
     ),
     one(
         "etcd-lease-clock-misses-a-grant",
@@ -69,7 +69,7 @@ MUTANTS = (
         LOCKS,
         "            elif is_fresh:\n",
         "            elif True:\n",
-        "etcd/test_locks.py::test_an_endpoint_that_is_behind_gives_no_lock_to_an_ended_lease",
+        "add_ons/etcd/test_locks.py::test_an_endpoint_that_is_behind_gives_no_lock_to_an_ended_lease",
     ),
     one(
         "etcd-lock-by-the-last-write",
@@ -77,7 +77,7 @@ MUTANTS = (
         LOCKS,
         "[(entry.created, key) for",
         "[(entry.slot, key) for",
-        "etcd/test_locks.py::test_the_oldest_key_holds_whoever_wrote_it",
+        "add_ons/etcd/test_locks.py::test_the_oldest_key_holds_whoever_wrote_it",
     ),
     one(
         "etcd-lock-left-late",
@@ -85,7 +85,7 @@ MUTANTS = (
         LOCKS,
         '"slot", "=", place.slot)',
         '"created", "=", created)',
-        "etcd/test_locks.py::test_a_late_leaving_does_not_take_the_lock_from_a_second_try",
+        "add_ons/etcd/test_locks.py::test_a_late_leaving_does_not_take_the_lock_from_a_second_try",
     ),
     one(
         "etcd-lock-left-for-the-holder",
@@ -93,7 +93,7 @@ MUTANTS = (
         LOCKS,
         "    if created < place.slot:\n",
         "    if False:\n",
-        "etcd/test_locks.py::test_a_cancelled_second_call_leaves_the_queue_but_not_the_lock",
+        "add_ons/etcd/test_locks.py::test_a_cancelled_second_call_leaves_the_queue_but_not_the_lock",
     ),
     one(
         "etcd-lock-taken-again-unseen",
@@ -101,6 +101,6 @@ MUTANTS = (
         LOCKS,
         "raise RpcError(Code.UNAVAILABLE, KEY_DELETED)",
         "return None",
-        "etcd/test_locks.py::test_a_forgotten_call_does_not_take_a_released_lock_again",
+        "add_ons/etcd/test_locks.py::test_a_forgotten_call_does_not_take_a_released_lock_again",
     ),
 )

@@ -5,8 +5,8 @@ from tests.mutants.tree import one
 BACKUP = "add_ons/etcd/api/backup.py"
 STREAMS = "add_ons/etcd/watch/streams.py"
 SEED = "trex_core/seed_format.py"
-ADMINS = "etcd/test_backup.py::test_both_the_caller_and_the_endpoint_must_be_admins"
-WAITS = "etcd/test_refill.py::test_it_serves_the_present_while_old_revisions_wait"
+ADMINS = "add_ons/etcd/test_backup.py::test_both_the_caller_and_the_endpoint_must_be_admins"
+WAITS = "add_ons/etcd/test_refill.py::test_it_serves_the_present_while_old_revisions_wait"
 
 MUTANTS = (
     one(
@@ -55,6 +55,6 @@ MUTANTS = (
         "add_ons/etcd/store/refill.py",
         "            self._after = dropped.revision\n",
         "",
-        "etcd/test_refill.py::test_it_has_what_an_endpoint_has_that_never_stopped[20]",
+        "add_ons/etcd/test_refill.py::test_it_has_what_an_endpoint_has_that_never_stopped[20]",
     ),
 )

@@ -8,7 +8,7 @@ DIFFERENCE = "add_ons/etcd/importer/difference.py"
 TARGET = "add_ons/etcd/importer/target.py"
 WRITING = "add_ons/etcd/importer/writing.py"
 IDENTITY = "add_ons/etcd/importer/identity.py"
-TEST = "etcd/moving/test_moving.py::test_"
+TEST = "add_ons/etcd/moving/test_moving.py::test_"
 
 MUTANTS = (
     one(

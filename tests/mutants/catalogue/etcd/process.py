@@ -4,8 +4,8 @@ from tests.mutants.tree import one
 
 GUARD = "add_ons/etcd/guard.py"
 RULE = "src/trex_paxos/runtime/http/guard.py"
-GOOD = "etcd/test_guard.py::test_a_certificate_counts_only_while_it_is_known_to_be_good"
-PAGES = "etcd/test_guard.py::test_web_pages_are_refused_and_any_authority_of_grpc_is_not"
+GOOD = "add_ons/etcd/test_guard.py::test_a_certificate_counts_only_while_it_is_known_to_be_good"
+PAGES = "add_ons/etcd/test_guard.py::test_web_pages_are_refused_and_any_authority_of_grpc_is_not"
 
 MUTANTS = (
     one(
@@ -14,7 +14,7 @@ MUTANTS = (
         GUARD,
         "replica.access.revoked() if",
         "frozenset() if",
-        "etcd/test_guard.py::test_a_revoked_certificate_is_refused",
+        "add_ons/etcd/test_guard.py::test_a_revoked_certificate_is_refused",
     ),
     one(
         "etcd-guard-lets-revoked-read-on",
@@ -22,7 +22,7 @@ MUTANTS = (
         "add_ons/etcd/wire/calls.py",
         "if self.method.streaming and (error :=",
         "if False and (error :=",
-        "etcd/wire/test_grpc.py::test_a_stream_gets_nothing_that_is_newer_than_its_revocation",
+        "add_ons/etcd/wire/test_grpc.py::test_a_stream_gets_nothing_that_is_newer_than_its_revocation",
     ),
     one(
         "etcd-guard-admits-expired",
@@ -54,7 +54,7 @@ MUTANTS = (
         GUARD,
         "if visitor.is_probe or",
         "if True or",
-        "etcd/test_guard.py::test_only_probes_need_no_certificate",
+        "add_ons/etcd/test_guard.py::test_only_probes_need_no_certificate",
     ),
     one(
         "etcd-guard-admits-any-host",
@@ -78,7 +78,7 @@ MUTANTS = (
         "src/trex_paxos/admin/authority.py",
         "        for_etcd = for_etcd or before is not None\n",
         "",
-        "etcd/test_guard.py::test_a_certificate_for_etcd_keeps_its_kind_of_key_and_its_hosts",
+        "add_ons/etcd/test_guard.py::test_a_certificate_for_etcd_keeps_its_kind_of_key_and_its_hosts",
     ),
     one(
         "etcd-silent-endpoint-is-ready",

@@ -11,7 +11,7 @@ QUEUE = "test_locks_and_elections_need_their_whole_queue"
 
 
 def _of(name, rule, file, old, new, test):
-    path, node = f"add_ons/etcd/{file}.py", f"etcd/test_readable.py::{test}"
+    path, node = f"add_ons/etcd/{file}.py", f"add_ons/etcd/test_readable.py::{test}"
     return one(f"etcd-limit-{name}", rule, path, old, new, node)
 
 
@@ -198,6 +198,6 @@ MUTANTS = (
         "add_ons/etcd/wire/calls.py",
         "not (method.streaming and visitor.is_grpc)",
         "True",
-        "etcd/wire/test_grpc.py::test_a_stream_is_refused_only_after_its_first_request",
+        "add_ons/etcd/wire/test_grpc.py::test_a_stream_is_refused_only_after_its_first_request",
     ),
 )

@@ -5,8 +5,8 @@ from tests.mutants.tree import one
 CALLS = "add_ons/etcd/wire/calls.py"
 GRPC = "add_ons/etcd/wire/grpc.py"
 MAPPING = "add_ons/etcd/wire/mapping.py"
-TESTS = "etcd/wire/test_grpc.py::"
-SHORT = "etcd/test_short_cuts.py::test_"
+TESTS = "add_ons/etcd/wire/test_grpc.py::"
+SHORT = "add_ons/etcd/test_short_cuts.py::test_"
 
 MUTANTS = (
     one(
@@ -31,7 +31,7 @@ MUTANTS = (
         CALLS,
         "if self._may_be_done and ",
         "if False and ",
-        "writes/test_errors.py::test_the_errors_of_etcds_port",
+        "listeners/writes/test_errors.py::test_the_errors_of_etcds_port",
     ),
     one(
         "etcd-wire-any-refusal-is-forgotten",
@@ -103,7 +103,7 @@ MUTANTS = (
         MAPPING,
         "validate=True",
         "validate=False",
-        "etcd/wire/test_gateway.py::test_bad_json_gets_a_clear_400",
+        "add_ons/etcd/wire/test_gateway.py::test_bad_json_gets_a_clear_400",
     ),
     one(
         "etcd-wire-old-headers-are-used",
@@ -119,6 +119,6 @@ MUTANTS = (
         "add_ons/etcd/wire/gateway.py",
         "        if len(response) <= SLICE_BYTES or self.method.path in PAGES:",
         "        if True:",
-        "etcd/wire/test_gateway.py::test_a_large_response_becomes_json_in_many_turns",
+        "add_ons/etcd/wire/test_gateway.py::test_a_large_response_becomes_json_in_many_turns",
     ),
 )

@@ -6,10 +6,10 @@ REPLICA = "listeners/replica.py"
 READ = "add_ons/service/listener/read_replica.py"
 BLOCKING = "add_ons/service/listener/blocking_replica.py"
 MACHINES = "listeners/machines.py"
-IN_A_LOOP = "service/listener/test_read_replica.py::"
-IN_THREADS = "service/listener/test_blocking_replica.py::"
-NO_CLASS = "service/listener/test_without_class.py::"
-DIFFERENCES = "service/listener/test_differences.py::"
+IN_A_LOOP = "add_ons/service/listener/test_read_replica.py::"
+IN_THREADS = "add_ons/service/listener/test_blocking_replica.py::"
+NO_CLASS = "add_ons/service/listener/test_without_class.py::"
+DIFFERENCES = "add_ons/service/listener/test_differences.py::"
 
 MUTANTS = (
     one(
@@ -148,7 +148,7 @@ MUTANTS = (
         "add_ons/service/listener/read_replica.py",
         "max(self._machine.request_slot, self._aimed_slot)",
         "self._machine.request_slot",
-        "service/listener/test_wait_changed.py::test_a_snapshot_is_a_change",
+        "add_ons/service/listener/test_wait_changed.py::test_a_snapshot_is_a_change",
         "DeadlineError",
     ),
     one(

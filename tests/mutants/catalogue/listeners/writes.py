@@ -8,9 +8,9 @@ REGISTRATIONS = "listeners/writes/registrations.py"
 ORDERS = "listeners/writes/orders.py"
 AUTH = "src/trex_paxos/runtime/http/auth.py"
 OF_LIMITS = "runtime/test_request_limits.py::test_"
-OF_DRAINS = "writes/test_routes.py::test_only_a_named_state_or_another_lease_ends_a_drain"
-OF_LOCKS = "writes/test_locks.py::test_"
-OF_MEMBERS = "writes/test_registrations.py::test_"
+OF_DRAINS = "listeners/writes/test_routes.py::test_only_a_named_state_or_another_lease_ends_a_drain"
+OF_LOCKS = "listeners/writes/test_locks.py::test_"
+OF_MEMBERS = "listeners/writes/test_registrations.py::test_"
 
 MUTANTS = (
     one(

@@ -6,10 +6,12 @@ RULES = "add_ons/service/shards/buckets.py"
 GROUP = "add_ons/service/shards/machine.py"
 CALLS = "trex_core/metadata/calls.py"
 
-MODEL = "service/test_moves_model.py::test_no_state_has_two_servers_or_loses_a_write"
-TABLE = "service/test_moves_model.py::test_each_step_does_what_the_table_says_and_nothing_else"
+MODEL = "add_ons/service/test_moves_model.py::test_no_state_has_two_servers_or_loses_a_write"
+TABLE = (
+    "add_ons/service/test_moves_model.py::test_each_step_does_what_the_table_says_and_nothing_else"
+)
 ADMINS = "core/test_access_to_buckets.py::test_only_an_admin_moves_or_reads_a_bucket"
-PARTS = "service/test_sharded.py::test_"
+PARTS = "add_ons/service/test_sharded.py::test_"
 
 
 def step(name, rule, old, new, test=MODEL):
@@ -70,7 +72,7 @@ MUTANTS = (
     one("bucket-changes-under-a-snapshot", "a snapshot has the state of its slot",
         "add_ons/service/shards/machine.py", "        return chunks()",
         "        yield from chunks()",
-        "service/test_large_bucket.py::"
+        "add_ons/service/test_large_bucket.py::"
         "test_snapshots_hold_the_state_of_their_slot_wherever_a_command_meets_their_readers"),
     group("init-again", "init touches only buckets at epoch 0",
           "if not held.table.founders:  # so", "if True:  # so",
@@ -98,7 +100,7 @@ MUTANTS = (
         PARTS + "a_wrong_digest_installs_nothing_and_the_move_can_begin_again"),
     one("bucket-of-the-callers-choice", "a replica checks the bucket of a key",
         "add_ons/service/definition/methods.py", "if call.bucket != bucket:", "if False:",
-        "service/test_keys.py::test_a_call_with_other_keys_is_never_proposed_and_never_applied"),
+        "add_ons/service/test_keys.py::test_a_call_with_other_keys_is_never_proposed_and_never_applied"),
     one("bucket-right-of-any-role", "only an admin moves or reads a bucket",
         "trex_core/access/roles.py", "if is_for_admins(request) else", "if False else", ADMINS),
     one("bucket-right-to-init", "only an admin gives out the buckets", CALLS,

@@ -17,7 +17,7 @@ MUTANTS = (
         REGISTRATION,
         "found is None or found.lease in self._leases",
         "True",
-        "src/trex_paxos/client/test_registration.py::test_the_id_of_another_is_never_taken",
+        "client/test_registration.py::test_the_id_of_another_is_never_taken",
         dies_of="Failed",
     ),
     one(
@@ -26,7 +26,7 @@ MUTANTS = (
         REGISTRATION,
         "when.member(self._id, lease=own.lease)",
         "when.member(self._id, exists=True)",
-        "src/trex_paxos/client/test_registration.py::test_a_member_that_changes_hands_during_the_move_is_left_alone",
+        "client/test_registration.py::test_a_member_that_changes_hands_during_the_move_is_left_alone",
     ),
     one(
         "registration-removes-any-member",
@@ -34,7 +34,7 @@ MUTANTS = (
         REGISTRATION,
         "compare=[when.member(self._id, lease=lease)]",
         "compare=[]",
-        "src/trex_paxos/client/test_registration.py::test_it_waits_while_another_has_its_id_and_does_not_remove_that_one",
+        "client/test_registration.py::test_it_waits_while_another_has_its_id_and_does_not_remove_that_one",
     ),
     one(
         "registration-forgets-unknown-join",
@@ -42,7 +42,7 @@ MUTANTS = (
         REGISTRATION,
         "if not isinstance(error, OutcomeUnknown):",
         "if True:",
-        "src/trex_paxos/client/test_registration.py::test_a_first_join_of_unknown_outcome_leaves_no_member",
+        "client/test_registration.py::test_a_first_join_of_unknown_outcome_leaves_no_member",
     ),
     one(
         "replaced-twice-is-removed",
@@ -50,7 +50,7 @@ MUTANTS = (
         CHANGE_VOTERS,
         "    if len(vote) == len(new) and not {*gone} - {*vote} & {*era.voters}:\n",
         "    if len(vote) == len(new) and not {*gone} & {*era.voters}:\n",
-        "src/trex_paxos/client/test_change_voters.py::test_a_lost_disk_is_replaced_under_its_id",
+        "client/test_change_voters.py::test_a_lost_disk_is_replaced_under_its_id",
         dies_of="Rejected",
     ),
     one(
@@ -59,7 +59,7 @@ MUTANTS = (
         CHANGE_VOTERS,
         "    same = now.fixed > first.fixed or now.fixed == leader.fixed\n",
         "    same = True\n",
-        "src/trex_paxos/client/test_change_voters.py::test_a_new_voter_that_copies_nothing_is_not_waited_for_for_ever",
+        "client/test_change_voters.py::test_a_new_voter_that_copies_nothing_is_not_waited_for_for_ever",
         dies_of="Failed",
     ),
     one(
@@ -68,7 +68,7 @@ MUTANTS = (
         LEASES,
         "        if self.lost.is_set() or os.getpid() != self._process:\n",
         "        if self.lost.is_set():\n",
-        "test_embedding.py::test_a_forked_process_does_not_hold_the_lease_of_its_parent",
+        "package/test_embedding.py::test_a_forked_process_does_not_hold_the_lease_of_its_parent",
     ),
     one(
         "renewed-since-the-answer",
@@ -76,7 +76,7 @@ MUTANTS = (
         LEASES,
         "            self._extend(lease, now_s)\n",
         "            self._extend(lease, clock_s())\n",
-        "src/trex_paxos/client/driver/test_connection_state.py::test_a_renewal_counts_from_when_it_was_asked_for",
+        "client/driver/test_connection_state.py::test_a_renewal_counts_from_when_it_was_asked_for",
     ),
     one(
         "released-only-with-its-lease",
@@ -84,7 +84,7 @@ MUTANTS = (
         LOCKS,
         "was_gone = await _release(client, name, lease, claim, patience_s)\n",
         "was_gone = False\n",
-        "src/trex_paxos/client/test_locks.py::test_who_gives_up_leaves_the_queue_at_once",
+        "client/test_locks.py::test_who_gives_up_leaves_the_queue_at_once",
         dies_of="TimeoutError",
     ),
     one(
@@ -93,7 +93,7 @@ MUTANTS = (
         LOCKS,
         "                        group.start_soon(_watch, client, keeper, name, claim, token, kept)\n",
         "",
-        "src/trex_paxos/client/test_locks.py::test_a_lost_lease_cancels_the_block_and_frees_the_lock",
+        "client/test_locks.py::test_a_lost_lease_cancels_the_block_and_frees_the_lock",
         dies_of="TimeoutError",
     ),
     one(
@@ -102,7 +102,7 @@ MUTANTS = (
         LEASES,
         "            self._lost.set()\n",
         "            pass\n",
-        "src/trex_paxos/client/test_held.py::test_lost_is_set_while_the_loop_is_blocked",
+        "client/test_held.py::test_lost_is_set_while_the_loop_is_blocked",
     ),
     one(
         "revoked-unnoticed",
@@ -110,7 +110,7 @@ MUTANTS = (
         LOCKS,
         "            if was_gone:",
         "            if was_gone and False:",
-        "src/trex_paxos/client/test_held.py::test_a_revocation_whose_notice_has_not_come_is_fenced",
+        "client/test_held.py::test_a_revocation_whose_notice_has_not_come_is_fenced",
         dies_of="Failed",
     ),
     one(
@@ -119,7 +119,7 @@ MUTANTS = (
         LEASES,
         "            held.is_kept = False\n",
         "",
-        "src/trex_paxos/client/test_held.py::test_a_lease_is_not_held_when_its_revocation_is_sent",
+        "client/test_held.py::test_a_lease_is_not_held_when_its_revocation_is_sent",
     ),
     one(
         "stop-time-not-in-the-lease",
@@ -127,7 +127,7 @@ MUTANTS = (
         "src/trex_paxos/client/locks.py",
         "client.grant(lease_ms,",
         "client.grant(ttl_ms,",
-        "src/trex_paxos/client/test_locks.py::test_the_holder_does_not_count_on_the_time_that_it_needs_to_stop",
+        "client/test_locks.py::test_the_holder_does_not_count_on_the_time_that_it_needs_to_stop",
     ),
     one(
         "stop-time-used-for-work",
@@ -135,7 +135,7 @@ MUTANTS = (
         "src/trex_paxos/client/locks.py",
         "keeper.keep(lease, ttl_ms, sent_s)",
         "keeper.keep(lease, lease_ms, sent_s)",
-        "src/trex_paxos/client/test_locks.py::test_the_holder_does_not_count_on_the_time_that_it_needs_to_stop",
+        "client/test_locks.py::test_the_holder_does_not_count_on_the_time_that_it_needs_to_stop",
     ),
     one(
         "token-compared-as-text",
@@ -143,7 +143,7 @@ MUTANTS = (
         "src/trex_paxos/client/locks.py",
         "            if token < self.highest:\n",
         "            if str(token) < str(self.highest):\n",
-        "src/trex_paxos/client/test_locks.py::test_tokens_that_arrive_as_text_are_compared_as_numbers",
+        "client/test_locks.py::test_tokens_that_arrive_as_text_are_compared_as_numbers",
     ),
     one(
         "stale-token-passes",
@@ -151,7 +151,7 @@ MUTANTS = (
         LOCKS,
         "            if token < self.highest:\n",
         "            if token < 0:\n",
-        "src/trex_paxos/client/test_locks.py::test_a_guard_remembers_the_newest_holder",
+        "client/test_locks.py::test_a_guard_remembers_the_newest_holder",
     ),
     one(
         "another-plan-is-started",
@@ -159,7 +159,7 @@ MUTANTS = (
         PLAN_STEPS,
         "    if isinstance(given, Plan) and given.slot != plan.slot:\n",
         "    if given is None:\n",
-        "src/trex_paxos/client/test_plans.py::test_each_step_says_what_has_to_come_first",
+        "client/test_plans.py::test_each_step_says_what_has_to_come_first",
     ),
     one(
         "finished-without-the-data",
@@ -167,7 +167,7 @@ MUTANTS = (
         PLAN_STEPS,
         "    if missing := view.waits_for(plan):\n",
         "    if missing := ():\n",
-        "src/trex_paxos/client/test_plans.py::test_each_step_says_what_has_to_come_first",
+        "client/test_plans.py::test_each_step_says_what_has_to_come_first",
     ),
     one(
         "finished-although-the-ring-has-changed",
@@ -175,7 +175,7 @@ MUTANTS = (
         PLAN_STEPS,
         "    if view.effect(plan).moves != plan.moves:\n",
         "    if not view.effect(plan):\n",
-        "src/trex_paxos/client/test_plans.py::test_each_step_says_what_has_to_come_first",
+        "client/test_plans.py::test_each_step_says_what_has_to_come_first",
     ),
     one(
         "a-holder-left-at-the-last-moment",
@@ -183,7 +183,7 @@ MUTANTS = (
         PLAN_STEPS,
         "        compare += (when.member(each, exists=True) for each in _near(view, plan))\n",
         "",
-        "src/trex_paxos/client/test_plans.py::test_what_changes_the_ring_at_the_last_moment_is_noticed[old-leave]",
+        "client/test_plans.py::test_what_changes_the_ring_at_the_last_moment_is_noticed[old-leave]",
     ),
     one(
         "a-holder-changed-at-the-last-moment",
@@ -191,7 +191,7 @@ MUTANTS = (
         PLAN_STEPS,
         "        compare += view.no_other_member()\n",
         "",
-        "src/trex_paxos/client/test_plans.py::test_what_changes_the_ring_at_the_last_moment_is_noticed[old-update]",
+        "client/test_plans.py::test_what_changes_the_ring_at_the_last_moment_is_noticed[old-update]",
     ),
     one(
         "a-setting-changed-at-the-last-moment",
@@ -199,7 +199,7 @@ MUTANTS = (
         PLAN_STEPS,
         "        *view.unchanged(*SETTINGS),\n",
         "",
-        "src/trex_paxos/client/test_plans.py::test_what_changes_the_ring_at_the_last_moment_is_noticed[old-factor]",
+        "client/test_plans.py::test_what_changes_the_ring_at_the_last_moment_is_noticed[old-factor]",
     ),
     one(
         "a-place-changed-at-the-last-moment",
@@ -207,7 +207,7 @@ MUTANTS = (
         PLAN_STEPS,
         "places_unchanged(view.nodes.own_members, view.specs, view.name)",
         "[]",
-        "src/trex_paxos/client/test_plans.py::test_what_changes_the_ring_at_the_last_moment_is_noticed[new-update]",
+        "client/test_plans.py::test_what_changes_the_ring_at_the_last_moment_is_noticed[new-update]",
     ),
     one(
         "finished-without-a-source",
@@ -215,7 +215,7 @@ MUTANTS = (
         PLAN_STEPS,
         "if not plan.accepts_loss and (down := view.without_source(plan)):",
         "if down := ():",
-        "src/trex_paxos/client/test_plans.py::test_a_plan_without_a_source_is_finished_only_if_the_loss_is_accepted",
+        "client/test_plans.py::test_a_plan_without_a_source_is_finished_only_if_the_loss_is_accepted",
         dies_of="Failed",
     ),
     one(
@@ -224,7 +224,7 @@ MUTANTS = (
         PLAN_STEPS,
         "    if have <= wanted:\n",
         "    if not have:\n",
-        "src/trex_paxos/client/test_plans.py::test_each_step_says_what_has_to_come_first",
+        "client/test_plans.py::test_each_step_says_what_has_to_come_first",
     ),
     one(
         "started-before-all-write-to-both",
@@ -232,7 +232,7 @@ MUTANTS = (
         PLANS,
         "                    await applied(plan)\n",
         "",
-        "src/trex_paxos/client/test_plans.py::test_each_range_is_held_by_all_its_owners_whatever_happens",
+        "client/test_plans.py::test_each_range_is_held_by_all_its_owners_whatever_happens",
     ),
     one(
         "lease-margin-does-not-grow",
@@ -240,7 +240,7 @@ MUTANTS = (
         LEASES,
         "max(self._margin_s, ttl_s * DRIFT)",
         "self._margin_s",
-        "src/trex_paxos/client/test_leases.py::test_the_margin_is_a_sixth_of_a_lease_and_at_least_the_drift",
+        "client/test_leases.py::test_the_margin_is_a_sixth_of_a_lease_and_at_least_the_drift",
     ),
     one(
         "lease-margin-below-drift",
@@ -248,7 +248,7 @@ MUTANTS = (
         LEASES,
         "max(self._margin_s, ttl_s * DRIFT)",
         "ttl_s * DRIFT",
-        "src/trex_paxos/client/test_leases.py::test_the_margin_is_a_sixth_of_a_lease_and_at_least_the_drift",
+        "client/test_leases.py::test_the_margin_is_a_sixth_of_a_lease_and_at_least_the_drift",
     ),
     one(
         "lease-held-in-a-silence",
@@ -256,7 +256,7 @@ MUTANTS = (
         LEASES,
         " and clock_s() < self.sure_until_s",
         "",
-        "src/trex_paxos/client/test_leases.py::test_only_a_lease_with_on_revival_outlasts_a_silence",
+        "client/test_leases.py::test_only_a_lease_with_on_revival_outlasts_a_silence",
     ),
     one(
         "lease-revival-unannounced",
@@ -264,7 +264,7 @@ MUTANTS = (
         LEASES,
         "if had_lapsed and lease.on_revival is not None:",
         "if False:",
-        "src/trex_paxos/client/test_leases.py::test_only_a_lease_with_on_revival_outlasts_a_silence",
+        "client/test_leases.py::test_only_a_lease_with_on_revival_outlasts_a_silence",
     ),
     one(
         "lease-revives-after-its-end",
@@ -272,7 +272,7 @@ MUTANTS = (
         LEASES,
         "if lease.id not in alive:",
         "if lease.id not in alive and lease.on_revival is None:",
-        "src/trex_paxos/client/test_leases.py::test_a_lease_that_the_voters_have_ended_never_revives",
+        "client/test_leases.py::test_a_lease_that_the_voters_have_ended_never_revives",
     ),
     one(
         "lease-of-a-lock-revives",
@@ -280,7 +280,7 @@ MUTANTS = (
         LOCKS,
         "keeper.keep(lease, ttl_ms, sent_s)",
         "keeper.keep(lease, ttl_ms, sent_s, on_revival=list)",
-        "src/trex_paxos/client/test_leases.py::test_a_lock_is_lost_for_good_although_the_voters_still_have_its_lease",
+        "client/test_leases.py::test_a_lock_is_lost_for_good_although_the_voters_still_have_its_lease",
     ),
     one(
         "block-drops-its-client",
@@ -288,7 +288,7 @@ MUTANTS = (
         "src/trex_paxos/client/blocking.py",
         "_closed_too_early, owner=self)",
         "_closed_too_early)",
-        "src/trex_paxos/client/test_wrong_calls.py::test_a_block_keeps_its_client_from_being_collected[lock]",
+        "client/test_wrong_calls.py::test_a_block_keeps_its_client_from_being_collected[lock]",
     ),
     one(
         "block-cut-without-loss",
@@ -296,7 +296,7 @@ MUTANTS = (
         "src/trex_paxos/client/leases.py",
         "if is_cut_by_close(error_of_block() or sys.exception()):",
         "if False:",
-        "src/trex_paxos/client/test_wrong_calls.py::test_closing_a_blocking_client_sets_lost",
+        "client/test_wrong_calls.py::test_closing_a_blocking_client_sets_lost",
     ),
     one(
         "block-outlives-async-client",
@@ -304,7 +304,7 @@ MUTANTS = (
         "src/trex_paxos/client/leases.py",
         "self._held.pop().lost.set()",
         "self._held.pop()",
-        "src/trex_paxos/client/test_wrong_calls.py::test_closing_an_async_client_sets_lost[lease]",
+        "client/test_wrong_calls.py::test_closing_an_async_client_sets_lost[lease]",
     ),
     one(
         "block-lost-at-exit",
@@ -312,7 +312,7 @@ MUTANTS = (
         "src/trex_paxos/runtime/aio/loop_thread.py",
         "= not self._is_at_exit",
         "= True",
-        "src/trex_paxos/client/test_wrong_calls.py::test_the_exit_of_the_interpreter_does_not_set_lost",
+        "client/test_wrong_calls.py::test_the_exit_of_the_interpreter_does_not_set_lost",
     ),
     one(
         "block-stays-entered",
@@ -320,7 +320,7 @@ MUTANTS = (
         "src/trex_paxos/runtime/aio/loop_thread.py",
         "            if has_entered:\n",
         "            if False:\n",
-        "src/trex_paxos/client/test_wrong_calls.py::test_an_interrupted_block_is_exited_without_holding_up_the_interrupt",
+        "client/test_wrong_calls.py::test_an_interrupted_block_is_exited_without_holding_up_the_interrupt",
     ),
     one(
         "block-entered-late",
@@ -328,7 +328,7 @@ MUTANTS = (
         "src/trex_paxos/runtime/aio/loop_thread.py",
         "if interrupt is not None:",
         "if False:",
-        "src/trex_paxos/client/test_wrong_calls.py::test_a_block_that_is_entered_after_its_interrupt_is_exited",
+        "client/test_wrong_calls.py::test_a_block_that_is_entered_after_its_interrupt_is_exited",
     ),
     one(
         "block-never-exited",
@@ -336,7 +336,7 @@ MUTANTS = (
         "src/trex_paxos/runtime/aio/loop_thread.py",
         "if not has_begun:",
         "if False:",
-        "src/trex_paxos/client/test_wrong_calls.py::test_an_interrupted_block_is_exited_without_holding_up_the_interrupt",
+        "client/test_wrong_calls.py::test_an_interrupted_block_is_exited_without_holding_up_the_interrupt",
     ),
     one(
         "block-trusts-any-clock",
@@ -344,7 +344,7 @@ MUTANTS = (
         "src/trex_paxos/client/base.py",
         "if sent_s is None or not sent_s <= clock_s():",
         "if sent_s is None:",
-        "src/trex_paxos/client/test_wrong_calls.py::test_keep_alive_ignores_a_time_from_another_clock",
+        "client/test_wrong_calls.py::test_keep_alive_ignores_a_time_from_another_clock",
     ),
     one(
         "handover-before-the-block-stops",
@@ -352,7 +352,7 @@ MUTANTS = (
         LOCKS,
         "await stop_block()",
         "pass",
-        "src/trex_paxos/client/test_release_order.py::test_a_lost_block_is_cancelled_first_and_its_lease_is_revoked_last",
+        "client/test_release_order.py::test_a_lost_block_is_cancelled_first_and_its_lease_is_revoked_last",
     ),
     one(
         "handover-before-the-thread-stops",
@@ -360,7 +360,7 @@ MUTANTS = (
         "src/trex_paxos/runtime/aio/own_task.py",
         "        self._cancel_owner()\n        await self._leave.wait()\n",
         "        self._cancel_owner()\n",
-        "src/trex_paxos/client/test_release_order.py::test_a_lost_lease_is_revoked_when_the_thread_has_left_the_block",
+        "client/test_release_order.py::test_a_lost_lease_is_revoked_when_the_thread_has_left_the_block",
     ),
     one(
         "handover-without-cancelling",
@@ -368,7 +368,7 @@ MUTANTS = (
         "src/trex_paxos/runtime/aio/own_task.py",
         "        self._cancel_owner()\n        await self._leave.wait()\n",
         "        await self._leave.wait()\n",
-        "src/trex_paxos/client/test_release_order.py::test_without_voters_a_lost_block_is_cancelled_before_any_request",
+        "client/test_release_order.py::test_without_voters_a_lost_block_is_cancelled_before_any_request",
         dies_of="TimeoutError",
     ),
     one(
@@ -377,7 +377,7 @@ MUTANTS = (
         LOCKS,
         "                keeper.lose(lease)\n                raise\n",
         "                raise\n",
-        "src/trex_paxos/client/test_release_order.py::test_a_thread_learns_that_its_lock_can_no_longer_be_watched",
+        "client/test_release_order.py::test_a_thread_learns_that_its_lock_can_no_longer_be_watched",
     ),
     one(
         "handover-of-another-barrier-hold",
@@ -385,6 +385,6 @@ MUTANTS = (
         LOCKS,
         "if each[0] is owner)",
         "if each)",
-        "src/trex_paxos/client/test_release_order.py::test_tasks_that_share_a_barrier_each_release_their_own_hold",
+        "client/test_release_order.py::test_tasks_that_share_a_barrier_each_release_their_own_hold",
     ),
 )

@@ -42,7 +42,7 @@ MUTANTS = (
         "src/trex_paxos/client/driver/spares.py",
         " and link.shown == self._credentials.holder",
         "",
-        "src/trex_paxos/client/driver/test_fleet.py::test_a_new_certificate_replaces_the_spares",
+        "client/driver/test_fleet.py::test_a_new_certificate_replaces_the_spares",
         dies_of="TimeoutError",
     ),
     one(
@@ -51,7 +51,7 @@ MUTANTS = (
         CONNECTION_STATE,
         "            if self._losses != record.losses:\n",
         "            if self._losses > record.losses:\n",
-        "src/trex_paxos/client/driver/test_connection_state.py::test_a_slow_reader_gets_the_newest_state_and_misses_no_loss",
+        "client/driver/test_connection_state.py::test_a_slow_reader_gets_the_newest_state_and_misses_no_loss",
         dies_of="TimeoutError",
     ),
     one(
@@ -60,7 +60,7 @@ MUTANTS = (
         LEADER_CONNECTION,
         "        self._topology.update(status)\n",
         "",
-        "src/trex_paxos/client/test_change_voters.py::test_an_idle_client_asks_now_and_then",
+        "client/test_change_voters.py::test_an_idle_client_asks_now_and_then",
         dies_of="TimeoutError",
     ),
     one(
@@ -69,7 +69,7 @@ MUTANTS = (
         "src/trex_paxos/client/driver/dialer.py",
         "for surplus in running[1:]:",
         "for surplus in running:",
-        "src/trex_paxos/client/driver/test_reaching.py::test_a_slow_attempt_goes_on_and_at_most_two_run_for_a_voter",
+        "client/driver/test_reaching.py::test_a_slow_attempt_goes_on_and_at_most_two_run_for_a_voter",
     ),
     one(
         "revoked-is-unavailable",
@@ -77,7 +77,7 @@ MUTANTS = (
         "src/trex_paxos/client/driver/contact.py",
         "        if refused_at >= since:\n",
         "        if refused_at < -1:\n",
-        "src/trex_paxos/client/driver/test_reaching.py::test_a_revoked_certificate_is_reported_at_once[none]",
+        "client/driver/test_reaching.py::test_a_revoked_certificate_is_reported_at_once[none]",
         dies_of="Unavailable",
     ),
     one(
@@ -86,7 +86,7 @@ MUTANTS = (
         "src/trex_paxos/client/driver/connection.py",
         "        if not self._transport.is_closing():\n",
         "        if self._transport:\n",
-        "src/trex_paxos/client/driver/test_reaching.py::test_connections_that_end_at_any_moment_leave_no_traceback",
+        "client/driver/test_reaching.py::test_connections_that_end_at_any_moment_leave_no_traceback",
     ),
     one(
         "unreadable-command-is-queued",
@@ -94,7 +94,7 @@ MUTANTS = (
         DRIVER,
         '        command = _checked_bytes(command, "command", bytes_max)\n',
         "",
-        "src/trex_paxos/client/test_client.py::test_a_call_that_no_voter_could_read_fails_at_once_and_disturbs_no_other",
+        "client/test_client.py::test_a_call_that_no_voter_could_read_fails_at_once_and_disturbs_no_other",
         dies_of="ExceptionGroup",
     ),
     one(
@@ -103,7 +103,7 @@ MUTANTS = (
         LEADER_CONNECTION,
         "            elif not self._pinged:\n",
         "            elif not self._pinged and silent_s < silence_s:\n",
-        "src/trex_paxos/client/test_client.py::test_a_client_that_stood_still_asks_before_it_calls_the_leader_silent",
+        "client/test_client.py::test_a_client_that_stood_still_asks_before_it_calls_the_leader_silent",
     ),
     one(
         "refusals-put-off-what-is-to-be-sent-for-ever",
@@ -111,7 +111,7 @@ MUTANTS = (
         LEADER_CONNECTION,
         "        if self._pause_timer is None:\n",
         "        if self._pause_timer is None or self._pause_timer.cancel() is None:\n",
-        "src/trex_paxos/client/test_client.py::test_refusals_that_trickle_in_stop_nothing_else",
+        "client/test_client.py::test_refusals_that_trickle_in_stop_nothing_else",
     ),
     one(
         "pauses-grow-though-reads-are-answered",
@@ -119,7 +119,7 @@ MUTANTS = (
         LEADER_CONNECTION,
         "            self.backoff_s = self._pacing.pause_s_min\n            request.reply",
         "            request.reply",
-        "src/trex_paxos/client/test_client.py::test_a_read_that_is_answered_ends_the_growth_of_pauses",
+        "client/test_client.py::test_a_read_that_is_answered_ends_the_growth_of_pauses",
     ),
     one(
         "asks-of-nobody-pile-up",
@@ -127,7 +127,7 @@ MUTANTS = (
         DISPATCHER,
         "        self._queue = deque(request for request in self._queue if not request.given_up)\n        return bool(self._queue) or",
         "        return any(not request.given_up for request in self._queue) or",
-        "src/trex_paxos/client/test_client.py::test_what_nobody_waits_for_any_more_is_forgotten",
+        "client/test_client.py::test_what_nobody_waits_for_any_more_is_forgotten",
         dies_of="TimeoutError",
     ),
     one(
@@ -136,7 +136,7 @@ MUTANTS = (
         LEADER_CONNECTION,
         "            request.maybe_done = True\n            self._unanswered = True\n",
         "            request.maybe_done = True\n",
-        "src/trex_paxos/client/test_client.py::test_who_asks_with_short_deadlines_leaves_a_mute_leader",
+        "client/test_client.py::test_who_asks_with_short_deadlines_leaves_a_mute_leader",
         dies_of="TimeoutError",
     ),
     one(
@@ -145,7 +145,7 @@ MUTANTS = (
         LEADER_CONNECTION,
         " + self._pacing.look_s\n            self._unanswered = True\n",
         " + self._pacing.look_s\n",
-        "src/trex_paxos/client/driver/test_connection_state.py::test_an_idle_client_notices_a_leader_that_fell_silent_or_leads_no_more",
+        "client/driver/test_connection_state.py::test_an_idle_client_notices_a_leader_that_fell_silent_or_leads_no_more",
         dies_of="TimeoutError",
     ),
     one(
@@ -154,7 +154,7 @@ MUTANTS = (
         DRIVER,
         "            if not self._give_up(ticket):\n",
         "            if self._give_up(ticket):\n",
-        "src/trex_paxos/client/test_client.py::test_a_cancelled_command_may_be_applied_or_surely_not",
+        "client/test_client.py::test_a_cancelled_command_may_be_applied_or_surely_not",
     ),
     one(
         "own-write-is-not-seen",
@@ -162,7 +162,7 @@ MUTANTS = (
         DRIVER,
         "            if answer.slot >= at_least:\n                return",
         "            if answer.slot >= 0:\n                return",
-        "src/trex_paxos/client/driver/test_local_reads.py::test_one_sees_ones_own_writes_at_a_voter_that_is_late",
+        "client/driver/test_local_reads.py::test_one_sees_ones_own_writes_at_a_voter_that_is_late",
     ),
     one(
         "bounced-commands-overtake",
@@ -170,7 +170,7 @@ MUTANTS = (
         PIPELINE,
         "        self._ready = deque(everything[place] for place in sorted(everything))\n",
         "        self._ready = deque(everything[place] for place in sorted(everything, reverse=True))\n",
-        "src/trex_paxos/client/driver/test_pipeline.py::test_a_bounced_copy_stops_all_behind_it_which_go_again_in_order",
+        "client/driver/test_pipeline.py::test_a_bounced_copy_stops_all_behind_it_which_go_again_in_order",
     ),
     one(
         "new-session-overtakes-the-expired-one",
@@ -178,7 +178,7 @@ MUTANTS = (
         PIPELINE,
         "        if self._leftover:\n            return out\n",
         "",
-        "src/trex_paxos/client/driver/test_pipeline.py::test_a_new_command_does_not_overtake_one_that_is_left_in_an_expired_session",
+        "client/driver/test_pipeline.py::test_a_new_command_does_not_overtake_one_that_is_left_in_an_expired_session",
     ),
     one(
         "maybe-applied-moves-to-a-new-session",
@@ -186,7 +186,7 @@ MUTANTS = (
         PIPELINE,
         "        if call.copies or self.pinned:\n            self._finish(call, reply)\n",
         "        if self.pinned:\n            self._finish(call, reply)\n",
-        "src/trex_paxos/client/driver/test_pipeline.py::test_a_retried_command_ends_as_unknown_when_its_session_expired",
+        "client/driver/test_pipeline.py::test_a_retried_command_ends_as_unknown_when_its_session_expired",
     ),
     one(
         "maybe-applied-is-given-up-as-never",
@@ -194,7 +194,7 @@ MUTANTS = (
         PIPELINE,
         "        if call.copies or self.pinned:\n            return False\n",
         "        if self.pinned:\n            return False\n",
-        "src/trex_paxos/client/driver/test_pipeline.py::test_giving_up_what_may_be_proposed_keeps_it_going",
+        "client/driver/test_pipeline.py::test_giving_up_what_may_be_proposed_keeps_it_going",
     ),
     one(
         "given-up-blocks-all-behind-it",
@@ -202,7 +202,7 @@ MUTANTS = (
         PIPELINE,
         "        self._fill(call)\n        return True\n",
         "        return True\n",
-        "src/trex_paxos/client/driver/test_pipeline.py::test_giving_up_what_was_refused_fills_its_sequence_with_a_skip",
+        "client/driver/test_pipeline.py::test_giving_up_what_was_refused_fills_its_sequence_with_a_skip",
     ),
     one(
         "resent-under-a-new-sequence",
@@ -210,7 +210,7 @@ MUTANTS = (
         PIPELINE,
         "        self._again(self._waiting())\n",
         "        self._queue.extendleft(reversed(self._waiting()))\n        self._pending.clear()\n",
-        "src/trex_paxos/client/driver/test_pipeline.py::test_after_a_cut_everything_unanswered_goes_again_under_the_same_sequence",
+        "client/driver/test_pipeline.py::test_after_a_cut_everything_unanswered_goes_again_under_the_same_sequence",
     ),
     one(
         "slow-upload-is-repeated",
@@ -218,7 +218,7 @@ MUTANTS = (
         "src/trex_paxos/client/driver/leader_connection.py",
         "            elif not self._is_link_slow(now):\n",
         "            else:\n",
-        "src/trex_paxos/client/driver/test_slow_links.py::test_a_client_stays_while_its_upload_moves_and_leaves_when_it_stops",
+        "client/driver/test_slow_links.py::test_a_client_stays_while_its_upload_moves_and_leaves_when_it_stops",
     ),
     one(
         "slow-leader-gets-all-commands",
@@ -226,7 +226,7 @@ MUTANTS = (
         "src/trex_paxos/client/driver/leader_connection.py",
         "min(BATCH_BYTES, free_bytes)",
         "BATCH_BYTES",
-        "src/trex_paxos/client/driver/test_slow_links.py::test_commands_beyond_the_window_wait_in_the_client_and_can_be_given_up",
+        "client/driver/test_slow_links.py::test_commands_beyond_the_window_wait_in_the_client_and_can_be_given_up",
         dies_of="OutcomeUnknown",
     ),
     one(
@@ -235,7 +235,7 @@ MUTANTS = (
         PIPELINE,
         "self._leaves_out(call, now_s)):\n",
         "self._leaves_out(call, now_s)):\n                self._leftover.append(call)\n",
-        "src/trex_paxos/client/driver/test_pipeline.py::test_a_command_that_an_overload_leaves_out_is_never_sent_and_surely_not_proposed",
+        "client/driver/test_pipeline.py::test_a_command_that_an_overload_leaves_out_is_never_sent_and_surely_not_proposed",
     ),
     one(
         "left-out-after-it-was-sent",
@@ -243,7 +243,7 @@ MUTANTS = (
         PIPELINE,
         "            if call.end is None:\n                out.append",
         "            if call.end is None and not self._leaves_out(call, now_s):\n                out.append",
-        "src/trex_paxos/client/driver/test_pipeline.py::test_an_overload_leaves_out_no_command_that_has_a_sequence_number",
+        "client/driver/test_pipeline.py::test_an_overload_leaves_out_no_command_that_has_a_sequence_number",
     ),
     one(
         "left-out-of-a-pinned-session",
@@ -251,7 +251,7 @@ MUTANTS = (
         PIPELINE,
         "self._overload.until and not self.pinned",
         "self._overload.until",
-        "src/trex_paxos/client/driver/test_pipeline.py::test_an_overload_leaves_nothing_out_of_a_pinned_session",
+        "client/driver/test_pipeline.py::test_an_overload_leaves_nothing_out_of_a_pinned_session",
     ),
     one(
         "request-sent-unchecked",
@@ -259,7 +259,7 @@ MUTANTS = (
         "src/trex_paxos/client/driver/dispatcher.py",
         "        check_request(request.make(_LONGEST_ID))\n",
         "",
-        "src/trex_paxos/client/test_wrong_calls.py::test_a_wrong_argument_is_rejected_and_the_connection_stays[unknown table]",
+        "client/test_wrong_calls.py::test_a_wrong_argument_is_rejected_and_the_connection_stays[unknown table]",
         dies_of="Failed",
     ),
 )

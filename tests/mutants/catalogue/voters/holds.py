@@ -3,7 +3,7 @@
 from tests.mutants.tree import one
 
 HOLDS = "add_ons/node/client/holds.py"
-TESTS = "node/test_holds.py::test_"
+TESTS = "add_ons/node/test_holds.py::test_"
 WAITS = TESTS + "a_hold_waits_for_a_node_that_may_read_by_its_lease"
 
 MUTANTS = (

@@ -17,7 +17,7 @@ MUTANTS = (
         "voters/net/clients.py",
         "if client.holder.refusal or client.holder.serial in self.revoked:",
         "if client.holder.refusal or (client.holder.serial in self.revoked and not client.known):",
-        "src/trex_paxos/client/driver/test_fleet.py::test_a_revoked_spare_is_not_served",
+        "client/driver/test_fleet.py::test_a_revoked_spare_is_not_served",
     ),
     one(
         "old-disk-is-heard",

@@ -39,7 +39,7 @@ MUTANTS = (
         SALVAGE,
         "        tuple(fixed),\n",
         "        (),\n",
-        "src/trex_paxos/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[machine-True]",
+        "admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[machine-True]",
     ),
     one(
         "restore-goes-on-without-the-class",
@@ -47,7 +47,7 @@ MUTANTS = (
         RESTORE,
         "(commands := commands_in(values)) or not snapshot.slot:",
         "(commands := commands_in(())) or not snapshot.slot:",
-        "src/trex_paxos/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[service-True]",
+        "admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[service-True]",
     ),
     one(
         "salvage-forgets-the-service",
@@ -55,7 +55,7 @@ MUTANTS = (
         SALVAGE,
         "read_machine(paths.directory, survey.identity.incarnation)",
         "read_machine(paths.journal)",
-        "src/trex_paxos/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[service-False]",
+        "admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[service-False]",
     ),
     one(
         "restore-takes-any-class",
@@ -63,7 +63,7 @@ MUTANTS = (
         RESTORE,
         "    if not is_named(given, name):\n",
         "    if not given:\n",
-        "src/trex_paxos/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[machine-False]",
+        "admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[machine-False]",
     ),
     one(
         "damaged-metadata-of-a-service-is-restored",
@@ -71,7 +71,7 @@ MUTANTS = (
         RESTORE,
         "        if self.name != OWN_MACHINE:\n",
         "        if not self.name:\n",
-        "src/trex_paxos/cli/test_recovery.py::test_the_metadata_of_a_service_is_checked_without_its_class",
+        "cli/test_recovery.py::test_the_metadata_of_a_service_is_checked_without_its_class",
     ),
     one(
         "damaged-state-counts-as-a-users",
@@ -79,7 +79,7 @@ MUTANTS = (
         SEED,
         "    return METADATA if level > 0 and 0 <= slot <= snapshot.slot else OWN_MACHINE\n",
         "    return OWN_MACHINE\n",
-        "src/trex_paxos/cli/test_recovery.py::test_seeds_that_cannot_be_used_are_refused_by_name_and_nothing_is_written",
+        "cli/test_recovery.py::test_seeds_that_cannot_be_used_are_refused_by_name_and_nothing_is_written",
     ),
     one(
         "fixed-values-are-not-merged",
@@ -111,7 +111,7 @@ MUTANTS = (
         BACKUP,
         "    if is_more_than_metadata(held.machine):\n",
         "    if is_more_than_metadata(name[:0]):\n",
-        "src/trex_paxos/cli/test_recovery.py::test_the_store_of_a_listener_is_a_backup_like_that_of_a_voter",
+        "cli/test_recovery.py::test_the_store_of_a_listener_is_a_backup_like_that_of_a_voter",
     ),
     one(
         "backup-does-not-name-its-machine",
@@ -119,7 +119,7 @@ MUTANTS = (
         BACKUP,
         "driver.cluster.name, machine=name)",
         "driver.cluster.name)",
-        "src/trex_paxos/admin/test_restore_machines.py::test_a_backup_of_a_machine_is_restored_without_being_understood[Lookalike]",
+        "admin/test_restore_machines.py::test_a_backup_of_a_machine_is_restored_without_being_understood[Lookalike]",
     ),
     one(
         "new-life-keeps-old-revisions",

@@ -106,7 +106,7 @@ MUTANTS = (
         "add_ons/service/listener/read_replica.py",
         "if why := self._replica.differences.why:",
         'if why := "":',
-        "service/listener/test_differences.py::test_other_results_are_logged_reported_and_end_readiness_until_a_snapshot",
+        "add_ons/service/listener/test_differences.py::test_other_results_are_logged_reported_and_end_readiness_until_a_snapshot",
     ),
     one(
         "replay-notes-stay-outdated",

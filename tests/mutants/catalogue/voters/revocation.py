@@ -9,7 +9,7 @@ COMMAND = "src/trex_paxos/cli/commands/revoke.py"
 HEALTH = "src/trex_paxos/health/gather/revoked.py"
 PRUNING = "trex_core/access/pruning.py"
 AUTHORITY = "src/trex_paxos/admin/authority.py"
-LIST = "src/trex_paxos/admin/test_revocation_list.py::test_"
+LIST = "admin/test_revocation_list.py::test_"
 
 MUTANTS = (
     one(
@@ -18,7 +18,7 @@ MUTANTS = (
         FILE,
         "write_whole(self._path, [revoked_text(serials).encode()])",
         "None",
-        "src/trex_paxos/admin/test_revocation.py::test_a_revocation_is_in_force_at_once_and_after_a_restart",
+        "admin/test_revocation.py::test_a_revocation_is_in_force_at_once_and_after_a_restart",
     ),
     one(
         "damaged-revocations-count-as-none",
@@ -26,7 +26,7 @@ MUTANTS = (
         FILE,
         "    except FileNotFoundError:\n",
         "    except (FileNotFoundError, ConfigError):\n",
-        "src/trex_paxos/admin/test_revocation.py::test_a_revocation_is_in_force_at_once_and_after_a_restart",
+        "admin/test_revocation.py::test_a_revocation_is_in_force_at_once_and_after_a_restart",
     ),
     one(
         "revocation-is-confirmed-before-it-holds",
@@ -34,7 +34,7 @@ MUTANTS = (
         CHECKS,
         "                self._enforce(file.serials)  # before the answer\n                client",
         "                client",
-        "src/trex_paxos/admin/test_revocation.py::test_a_revocation_is_in_force_at_once_and_after_a_restart",
+        "admin/test_revocation.py::test_a_revocation_is_in_force_at_once_and_after_a_restart",
     ),
     one(
         "unstored-revocation-is-confirmed",
@@ -42,7 +42,7 @@ MUTANTS = (
         FILE,
         "            return why\n",
         '            return ""\n',
-        "src/trex_paxos/admin/test_revocation.py::test_a_voter_that_cannot_store_it_is_named_by_the_command_and_the_doctor",
+        "admin/test_revocation.py::test_a_voter_that_cannot_store_it_is_named_by_the_command_and_the_doctor",
     ),
     one(
         "revocations-are-not-passed-on",
@@ -50,7 +50,7 @@ MUTANTS = (
         FILE,
         "        self._peers.share_revoked(serials)\n",
         "",
-        "src/trex_paxos/admin/test_revocation.py::test_a_voter_that_is_down_is_named_and_learns_from_the_others",
+        "admin/test_revocation.py::test_a_voter_that_is_down_is_named_and_learns_from_the_others",
     ),
     one(
         "stored-revocations-are-not-passed-on",
@@ -58,7 +58,7 @@ MUTANTS = (
         FILE,
         "            peers.share_revoked(self.serials)\n",
         "            pass\n",
-        "src/trex_paxos/admin/test_revocation.py::test_a_voter_that_is_down_is_named_and_learns_from_the_others",
+        "admin/test_revocation.py::test_a_voter_that_is_down_is_named_and_learns_from_the_others",
     ),
     one(
         "revocations-have-no-limit",
@@ -66,7 +66,7 @@ MUTANTS = (
         FILE,
         "max(SERIALS_IN_FILE_MAX, len(self.serials))",
         "1 << 30",
-        "src/trex_paxos/admin/test_revocation.py::test_only_an_admin_revokes_and_only_serials_within_the_limit",
+        "admin/test_revocation.py::test_only_an_admin_revokes_and_only_serials_within_the_limit",
     ),
     one(
         "anybody-revokes",
@@ -82,7 +82,7 @@ MUTANTS = (
         COMMAND,
         "        if result.missing:\n",
         "        if len(result.missing) == len(found):\n",
-        "src/trex_paxos/admin/test_revocation.py::test_a_voter_that_is_down_is_named_and_learns_from_the_others",
+        "admin/test_revocation.py::test_a_voter_that_is_down_is_named_and_learns_from_the_others",
     ),
     one(
         "doctor-misses-a-short-list",
@@ -90,7 +90,7 @@ MUTANTS = (
         HEALTH,
         " and each != revoked\n",
         " and each > revoked\n",
-        "src/trex_paxos/admin/test_revocation.py::test_a_voter_that_cannot_store_it_is_named_by_the_command_and_the_doctor",
+        "admin/test_revocation.py::test_a_voter_that_cannot_store_it_is_named_by_the_command_and_the_doctor",
     ),
     one(
         "anybody-prunes",

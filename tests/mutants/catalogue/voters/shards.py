@@ -5,8 +5,8 @@ from tests.mutants.tree import one
 MOVER = "add_ons/service/shards/mover.py"
 ROUTER = "add_ons/service/shards/router.py"
 
-TEST_MOVER = "service/shards/test_mover.py::"
-TEST_ROUTER = "service/shards/test_router.py::"
+TEST_MOVER = "add_ons/service/shards/test_mover.py::"
+TEST_ROUTER = "add_ons/service/shards/test_router.py::"
 HIGHEST = TEST_ROUTER + "test_the_highest_epoch_wins_also_if_its_group_answers_last"
 
 MUTANTS = (

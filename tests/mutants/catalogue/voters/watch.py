@@ -5,8 +5,8 @@ from tests.mutants.tree import one
 ADDRESSES = "src/trex_paxos/client/watch/addresses.py"
 FOLLOWER = "src/trex_paxos/client/watch/follower.py"
 POSITION = "src/trex_paxos/client/watch/position.py"
-FOLLOWING = "src/trex_paxos/client/watch/test_following.py"
-TRUST = "src/trex_paxos/client/watch/test_trust.py"
+FOLLOWING = "client/watch/test_following.py"
+TRUST = "client/watch/test_trust.py"
 
 MUTANTS = (
     one(
@@ -55,7 +55,7 @@ MUTANTS = (
         FOLLOWER,
         "default=own)) > own:",
         "default=own)).slot:",
-        "src/trex_paxos/client/watch/test_cut_off.py::test_it_stays_while_no_address_has_newer_data[http]",
+        "client/watch/test_cut_off.py::test_it_stays_while_no_address_has_newer_data[http]",
     ),
     one(
         "via-repeats-a-slot",

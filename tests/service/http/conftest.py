@@ -1,5 +1,0 @@
-"""The fixtures of the tests of writes over HTTP."""
-
-from tests.writes.conftest import client, cluster, web
-
-__all__ = ["client", "cluster", "web"]

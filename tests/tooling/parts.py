@@ -1,0 +1,169 @@
+"""The parts of the project, and what ``just full --since`` runs when one has changed.
+
+Files are named by patterns of ``fnmatch``, in which ``*`` also matches a slash.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Part(NamedTuple):
+    files: tuple[str, ...]
+    """A file belongs to the first part that matches it."""
+    stories: tuple[str, ...] = ()
+    """Files of tests, below ``tests/``."""
+    soak: tuple[str, ...] = ()
+    """Parts of ``just soak short``, such as simulators."""
+    recipes: tuple[str, ...] = ()
+    """Other recipes of the full run."""
+
+
+CORE = ("trex_core/*",)
+RUNTIME = ("src/trex_paxos/runtime/*",)
+DEPENDENCIES = ("pyproject.toml", ".ci/constraints.txt")
+TABLE_OF_FORMATS = "docs/internals/formats.md"
+FORMATS = (
+    TABLE_OF_FORMATS,  # a new format gets a row there
+    "voters/storage/*",
+    "listeners/store/file.py",
+    "listeners/store/schema.py",
+    "dashboard/recording.py",
+    "*/agent/handover.py",
+    "src/trex_paxos/moved.py",
+    "src/trex_paxos/engine/connection.py",
+    "src/trex_paxos/engine/file_format.py",
+    "src/trex_paxos/engine/lock_file.py",
+    "src/trex_paxos/engine/sqlite.py",
+    "add_ons/service/calls/kept_calls.py",
+    "add_ons/service/snapshots/pieces.py",
+    "add_ons/service/values/*",
+)
+"""The code outside of the core that lays out stored files and messages."""
+UNDER_ALL_PARTS = {
+    "the core's code": CORE,
+    "the code that all processes share": RUNTIME,
+    "a format": FORMATS,
+    "a dependency": DEPENDENCIES,
+}
+
+PAXOS = ("paxos", "locks", "spares", "parts", "stalls")
+SICKNESS = ("sickness", "two-faults", "overload", "overload-lasting")
+CLIENTS = ("fleets", "members", "plans")
+CLUSTERS = (
+    "package/test_embedding.py",
+    "package/test_failed_import.py",
+    "doors/*",
+    "e2e/test_*",
+    "e2e/faults/*",
+    "e2e/fleet/*",
+    "e2e/laptops/*",
+    "e2e/operations/*",
+    "e2e/runbooks/*",
+    "e2e/security/*",
+    "e2e/stream/*",
+)
+"""The stories of whole clusters."""
+AGENTS = (
+    "*agent*",
+    "*render*",
+    "*dns*",
+    "e2e/docs/test_authority_life.py",
+    "e2e/docs/test_fleet_*",
+    "e2e/docs/test_proxy_*",
+    "e2e/faults/test_stalled_log.py",
+    "e2e/operations/test_upgrade_*",
+    "e2e/stream/test_overflow.py",
+)
+"""The stories that run an agent, or render a file."""
+PAGES = (
+    "e2e/docs/test_pages.py",
+    "tooling/manual/test_generated.py",
+    "tooling/manual/test_website.py",
+)
+
+PARTS = {
+    "agent": Part(("*/agent/*", "*/render/*"), AGENTS, ("members",)),
+    "voters": Part(
+        ("voters/*",),
+        ("voters/*", "simulation/*", "adversary/*", "linear/*", "writes/*", "*agent*", *CLUSTERS),
+        (*PAXOS, *SICKNESS, *CLIENTS, "staleness", "nodes", "partitions", "flood", "linear"),
+    ),
+    "listeners": Part(
+        ("listeners/*",),
+        ("listeners/*", "writes/*", "*/listener/*", "*/http/*", *AGENTS, *CLUSTERS),
+        ("paxos", "staleness", "flood"),
+        ("test-lowest",),
+    ),
+    "dashboard": Part(
+        ("dashboard/*", "tests/dashboard/*"),
+        ("dashboard/*", "*/tools/*", "*agent*", "e2e/docs/*", *CLUSTERS),
+    ),
+    "engine": Part(
+        ("src/trex_paxos/engine/*", "packaging/engine/*", "tests/core/engine/simulation/*"),
+        ("*engine*",),
+        (
+            "engines",
+            "engines-careless",
+            "engines-diverged",
+            "engines-overload",
+            "engines-overload-lasting",
+        ),
+    ),
+    "testing": Part(("src/trex_paxos/testing/*",), ("*testing/*", "engine/*")),
+    "node": Part(
+        ("add_ons/node/*", "tests/add_ons/node/simulation/*"),
+        ("node/*", "core/node/*"),
+        ("nodes",),
+        ("coverage",),
+    ),
+    "partitions": Part(
+        ("add_ons/partitions/*", "tests/add_ons/partitions/simulation/*"),
+        ("partitions/*", "e2e/docs/test_workers.py"),
+        ("partitions", "stacks"),
+        ("coverage",),
+    ),
+    "service": Part(("add_ons/service/*",), ("service/*",)),
+    "etcd": Part(("add_ons/etcd/*",), ("etcd/*",), (), ("coverage",)),
+    "the core's tests": Part(("tests/core/*",), ("core/*",)),
+    "the simulator": Part(
+        ("tests/simulator/*", "tests/simulate/*", "tests/voters/chaos.py"),
+        ("simulation/*",),
+        (*PAXOS, *SICKNESS, *CLIENTS, "staleness"),
+    ),
+    "the model search": Part(("tests/search/*",), (), ("search",)),
+    "the fuzzer": Part(("tests/fuzz/*",), ("fuzz/test_fuzz.py",), ("fuzz",)),
+    "the adversary": Part(("tests/adversary/*",), ("*adversary*",), ("flood",)),
+    "the checker of histories": Part(("tests/linear/*",), ("*linear*",), ("linear",)),
+    "the lowest libraries": Part(("tests/tooling/lowest.py",), recipes=("test-lowest",)),
+    "new environments": Part(("tests/tooling/pythons.py",), recipes=("test-readme",)),
+    "the manual": Part(
+        ("docs/*", "examples/*", "README.md"),
+        ("e2e/docs/*", "e2e/runbooks/*", "*guide*", "*manual*", "*example*", *PAGES),
+    ),
+    "the files to deploy": Part(
+        ("deploy/*", "src/trex_paxos/version.py"),
+        (
+            "deploy/test_deploy.py",
+            "test_install*",
+            "deploy/test_shape_link.py",
+            "deploy/test_recovery_policy.py",
+            "deploy/test_repair.py",
+            "deploy/test_repair_steps.py",
+            "e2e/docs/test_install_page.py",
+            "e2e/docs/test_recovery_commands.py",
+            "e2e/docs/test_production.py",
+            "e2e/operations/test_kubernetes.py",
+            "e2e/operations/test_monitoring.py",
+        ),
+    ),
+    "the benchmarks": Part(("benchmarks/*",), ("*benchmark*", *PAGES)),
+    "other pages": Part(("*.md",), PAGES),
+    "what the gate checks": Part(
+        # The core and pyproject.toml come here if no code and no dependency has changed.
+        (
+            *(*CORE, *RUNTIME, "pyproject.toml", "importlinter.toml"),
+            *("tests/mutants/*", "tests/released/*", "*/times.txt"),
+        )
+    ),
+}

@@ -1,0 +1,168 @@
+"""The tiers: how times are recorded, and which tests `just test` and the gate really select."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from tests.helpers.releases import versions_from
+from tests.mutants.catalogue import MUTANTS
+from tests.mutants.tree import is_of
+from tests.tooling import tiers
+from tests.tooling.features import FEATURES, QUICK_OF_FEATURES
+
+ROOT = Path(__file__).parents[2]
+LIST_TIERS = """
+import sys, pytest
+
+class Lister:
+    def pytest_collection_finish(self, session):
+        for item in session.items:
+            marks = filter(item.get_closest_marker, ("long", "add_on", "full", "quick", "slow"))
+            print("tier", next(marks, "short"), item.nodeid)
+
+sys.exit(pytest.main(["--collect-only", "-qq", "--long"], plugins=[Lister()]))
+"""
+
+
+@pytest.fixture(scope="module")
+def tier_of():
+    """The tier of each test, as pytest collects them."""
+    ran = subprocess.run(
+        [sys.executable, "-c", LIST_TIERS], cwd=ROOT, capture_output=True, text=True, timeout=200
+    )
+    assert ran.returncode == 0, ran.stdout[-3000:] + ran.stderr
+    rows = (line.split(" ", 2) for line in ran.stdout.splitlines() if line.startswith("tier "))
+    return {name: tier for _, tier, name in rows}
+
+
+def in_gate(tier_of):
+    return {name for name, tier in tier_of.items() if tier in ("quick", "short", "slow")}
+
+
+def test_the_gate_has_a_test_of_each_feature(tier_of):
+    gate = set(map(tiers.function_of, in_gate(tier_of)))
+    assert {feature for feature, test in FEATURES.items() if f"tests/{test}" not in gate} == set()
+
+
+def test_the_readmes_command_has_a_test_of_each_feature(tier_of):
+    assert QUICK_OF_FEATURES.keys() == FEATURES.keys()
+    quick = [name for name, tier in tier_of.items() if tier == "quick"]
+    empty = [each for each in tiers.QUICK if not any(name.startswith(each) for name in quick)]
+    assert empty == []
+    assert all(tiers.has_quick_tests(name.partition("::")[0]) for name in quick)
+
+
+def test_the_full_run_has_the_test_of_each_mutant(tier_of):
+    run = {name for name, tier in tier_of.items() if tier != "long"}
+    run |= set(map(tiers.function_of, run))
+    missing = {mutant.test for mutant in MUTANTS} - run
+    assert {test for test in missing if not any(is_of(name, test) for name in run)} == set()
+
+
+def test_the_gate_has_paxos_the_journal_and_one_upgrade_from_the_last_release(tier_of):
+    gate = in_gate(tier_of)
+    for beginning in tiers.ALWAYS_IN_GATE:
+        assert any(name.startswith(beginning) for name in gate), beginning
+    whole = (
+        "tests/core/paxos/",
+        "tests/engine/test_file_trace.py",
+        "tests/voters/storage/test_journal",
+    )
+    assert [name for name in tier_of if name.startswith(whole) and tier_of[name] == "full"] == []
+    upgrades = sorted(name for name in gate if "test_rolling_upgrade.py" in name)
+    assert [name.partition("::")[2] for name in upgrades] == [
+        f"test_all_nodes_are_upgraded_and_taken_back_without_a_failed_write[{number}]"
+        for number in versions_from("0.13.0")
+    ]
+
+
+def test_each_recorded_time_belongs_to_a_test(tier_of):
+    gone = tiers.read_times().keys() - set(map(tiers.function_of, tier_of))
+    assert gone == set(), "rename or delete these lines of tests/tooling/times.txt"
+
+
+def test_no_test_is_marked_as_slow_by_hand():
+    marked = [path for path in ROOT.glob("tests/**/*.py") if "mark." + "slow" in path.read_text()]
+    assert marked == [], "remove the marker, and run `just times` for these files"
+
+
+def test_every_full_run_has_one_story_of_each_add_on_and_leaves_out_no_other_test(tier_of):
+    optional = {name for name, tier in tier_of.items() if tier == "add_on"}
+    for folder, story in zip(tiers.ADD_ONS, tiers.ALWAYS_IN_FULL_RUN, strict=True):
+        assert story.startswith(folder)
+        assert {tier for name, tier in tier_of.items() if name.startswith(story)} == {"full"}
+        assert any(name.startswith(folder) for name in optional), folder
+    assert {name for name in optional if not name.startswith(tiers.ADD_ONS)} == set()
+
+
+def test_every_full_run_has_the_add_ons_tests_of_upgrades(tier_of):
+    """Their files or they themselves are named so, or their files check out an older release."""
+    optional = {tiers.function_of(name) for name, tier in tier_of.items() if tier == "add_on"}
+    missed = set(filter(re.compile(r"upgrade|backup|(last|older)_release|0_\d_0").search, optional))
+    files = {name.partition("::")[0] for name in optional}
+    sources = {file: (ROOT / file).read_text() for file in files}
+    missed |= {
+        file
+        for file, source in sources.items()
+        if "check_out(" in source and "mark.compatibility" not in source
+    }
+    assert missed == set(), "give these tests the marker `compatibility`"
+
+
+@pytest.mark.parametrize(
+    ("test", "expected"),
+    [
+        ("test_some.py::test_one", ["short", "short", "full"]),
+        ("core/paxos/test_some.py::test_one", ["short", "short", "slow"]),
+        (FEATURES["nodes of a store"], ["short", "short", "slow"]),
+    ],
+)
+def test_risk_and_time_decide_the_tier(test, expected):
+    times = (0.0, tiers.SHORT_S_MAX, tiers.SHORT_S_MAX + 0.1)
+    assert [tiers.tier_of(f"tests/{test}", seconds) for seconds in times] == expected
+
+
+def test_a_record_adds_up_cases_shares_fixtures_and_keeps_the_tests_that_did_not_run(tmp_path):
+    path = tmp_path / "times.txt"
+    tiers.write_times({"a.py::kept": 7.0, "a.py::now_short": 7.0}, path)
+    recorder = tiers.TimeRecorder(path)
+    for name, duration, fixtures_s in (
+        ("first[1]", 21.0, {"cluster": 20.0}),
+        ("first[2]", 2.0, {"cluster": 0.0}),
+        ("second", 0.0, {"cluster": 0.0}),
+        ("now_short", 0.01, {}),
+    ):
+        report = SimpleNamespace(
+            nodeid=f"a.py::{name}",
+            fspath="a.py",
+            duration=duration,
+            fixtures_s=fixtures_s,
+            is_timed=True,
+        )
+        recorder.pytest_runtest_logreport(report)
+    recorder.pytest_sessionfinish()
+    assert tiers.read_times(path) == {"a.py::kept": 7.0, "a.py::first": 13.0, "a.py::second": 10.0}
+
+
+@pytest.mark.parametrize(
+    ("recorded_s", "has_own_limit", "limits_s"),
+    [(10, False, []), (160, False, [800]), (160, True, [])],
+)
+def test_a_test_near_the_time_limit_gets_more_time(
+    monkeypatch, recorded_s, has_own_limit, limits_s
+):
+    monkeypatch.setattr(tiers, "read_times", lambda: {"tests/test_a.py::test_b": recorded_s})
+    markers = []
+    item = SimpleNamespace(
+        nodeid="tests/test_a.py::test_b[c]",
+        get_closest_marker=lambda _: has_own_limit,
+        add_marker=markers.append,
+    )
+    tiers.extend_time_limits([item], usual_s=240)
+    assert [marker.args[0] for marker in markers] == limits_s
