@@ -1,7 +1,8 @@
 """Loads the add-ons, each of which may be removed from an installation.
 
-The rest of TRex, the *backbone*, reaches an add-on only through this module, and only when the
-add-on is used. For example, a process that runs no service loads none of the code for services.
+The rest of TRex, the *backbone*, reaches an add-on only through this module or a package's lazy
+exports, and only when the add-on is used. For example, a process that runs no service loads none of
+the code for services.
 """
 
 from __future__ import annotations
@@ -30,18 +31,25 @@ class AddOnMissingError(ImportError, BaseTrexError):
 
 def has_add_on(name: str) -> bool:
     """True if the add-on that has the module ``name``, such as ``service.cli``, is installed."""
-    found = find_spec(f"trex_paxos.{package_of(name)}")
+    try:
+        found = find_spec(f"trex_paxos.{package_of(name)}")
+    except AddOnMissingError:
+        return False
     return found is not None and found.origin is not None  # an emptied folder has no origin
+
+
+def missing_add_on(package: str) -> AddOnMissingError:
+    """The error that says that the add-on ``package`` is not installed."""
+    return AddOnMissingError(
+        f"this installation of TRex has no support for {FEATURES[package]}, because the "
+        f"package trex_paxos.{package} is missing. Install TRex again"
+    )
 
 
 def require_add_on(name: str) -> None:
     """Raise :class:`AddOnMissingError` unless :func:`has_add_on`."""
     if not has_add_on(name):
-        package = package_of(name)
-        raise AddOnMissingError(
-            f"this installation of TRex has no support for {FEATURES[package]}, because the "
-            f"package trex_paxos.{package} is missing. Install TRex again"
-        )
+        raise missing_add_on(package_of(name))
 
 
 def load_add_on(name: str) -> Any:  # noqa: ANN401 - the caller states the type of what it takes

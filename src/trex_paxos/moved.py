@@ -6,8 +6,8 @@ looks up the name. The class's current module is imported only at that point, so
 no old pickles pay nothing for this.
 """
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+import sys
+from collections.abc import Callable, Iterable, Sequence
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
@@ -69,28 +69,37 @@ If the earlier module still exists, its ``__getattr__`` must be :func:`moved_fro
 """
 _PREFIX = "trex_paxos."
 _RENAMED = {
-    "voters.client": "client",
-    "voters.driver": "client.driver",
+    "trex_paxos.voters.driver": "trex_paxos.client.driver",
+    "trex_paxos.runtime.deliveries": "trex_paxos.client.deliveries",
+    "trex_paxos.voters.do": "trex_paxos.client.do",
+    "trex_paxos.voters.when": "trex_paxos.client.when",
+    "trex_paxos.voters.client": "trex_paxos.client",
 }
-"""The present names of the packages that had another name in 0.14.0."""
+"""The packages and modules that stored data knows by an earlier name. The first match counts."""
 
 
-def _renamed(module: str) -> str | None:
-    """The present module that was called ``module`` in 0.14.0, if there is one."""
-    for old, new in _RENAMED.items():
-        if f"{module}.".startswith(f"{_PREFIX}{old}."):
-            present = module.replace(old, new, 1)
-            with suppress(ModuleNotFoundError):
-                return present if find_spec(present) else None
-    return None
+def _replaced(module: str, pairs: Iterable[tuple[str, str]]) -> str:
+    for old, new in pairs:
+        if f"{module}.".startswith(f"{old}."):
+            return new + module.removeprefix(old)
+    return module
 
 
 def stored_name(module: str) -> str:
-    """The name that the present ``module`` had in 0.14.0."""
-    for old, new in reversed(_RENAMED.items()):
-        if f"{module}.".startswith(f"{_PREFIX}{new}."):
-            return module.replace(new, old, 1)
-    return module
+    """The name of ``module`` in snapshots and logged results, which is equal in all releases."""
+    return _replaced(module, ((present, stored) for stored, present in _RENAMED.items()))
+
+
+def present_name(stored: str) -> str:
+    """The inverse of :func:`stored_name`."""
+    return _replaced(stored, _RENAMED.items())
+
+
+def _is_renamed(module: str) -> bool:
+    try:
+        return present_name(module) != module and find_spec(present_name(module)) is not None
+    except ModuleNotFoundError:
+        return False
 
 
 def moved_from(module: str) -> Callable[[str], object]:
@@ -100,8 +109,8 @@ def moved_from(module: str) -> Callable[[str], object]:
         for home, names in _MOVED.get(module.removeprefix(_PREFIX), {}).items():
             if name in names.split():
                 return getattr(import_module(_PREFIX + home), name)
-        if not name.startswith("__") and (present := _renamed(module)):
-            return getattr(import_module(present), name)
+        if not name.startswith("__") and _is_renamed(module):
+            return getattr(import_module(present_name(module)), name)
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
 
     return find
@@ -114,10 +123,16 @@ class GoneModules:
     def find_spec(
         self, name: str, _path: Sequence[str] | None = None, _target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """The spec of the earlier module ``name``, or None if there was no such module."""
+        """The spec of the earlier module ``name``, or None if there was no such module.
+        Raises ``AddOnMissingError`` if ``name`` belongs to an add-on that was removed."""
         if not name.startswith(_PREFIX):
             return None
-        if name.removeprefix(_PREFIX) not in _MOVED and not _renamed(name):
+        from trex_paxos.add_ons import FEATURES, missing_add_on  # this module imports the core
+
+        package = name.split(".")[1]
+        if package in FEATURES and not getattr(sys.modules.get(_PREFIX + package), "__file__", ""):
+            raise missing_add_on(package)
+        if name.removeprefix(_PREFIX) not in _MOVED and not _is_renamed(name):
             return None
         return ModuleSpec(name, self, origin=__file__, is_package=True)  # type: ignore[arg-type]
 

@@ -26,6 +26,7 @@ from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.levels import SERVICES_LEVEL
 from trex_paxos.core.machine import RESULT_BYTES_MAX, message_of
 from trex_paxos.core.metadata.calls import Raised
+from trex_paxos.moved import stored_name
 from trex_paxos.service.definition.service import Service
 from trex_paxos.service.values.codec import Codec
 from trex_paxos.service.values.packing import decode_untyped, encode_unsorted
@@ -62,7 +63,7 @@ _CONTAINERS: Final[dict[str, Any]] = {
     kind.__name__: kind for kind in (tuple, list, set, frozenset, dict)
 }
 _LOGGED_MODULES: Final = {
-    "trex_paxos.core.request_errors": "trex_paxos.client.driver.errors",
+    "trex_paxos.core.request_errors": "trex_paxos.voters.driver.errors",
     "trex_paxos.node.core.labels": "trex_paxos.core.node.labels",
     "trex_paxos.node.core.stamps": "trex_paxos.core.node.stamps",
 }
@@ -140,7 +141,7 @@ def _lineage(kind: type, service: Service) -> Iterator[_Place]:
 
 def _place(kind: type, base: type) -> _Place:
     module = "" if kind.__module__ == base.__module__ else kind.__module__
-    module = _LOGGED_MODULES.get(module, module)
+    module = _LOGGED_MODULES.get(module) or stored_name(module)
     return base.__name__, module, "" if kind is base else kind.__qualname__
 
 

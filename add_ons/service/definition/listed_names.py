@@ -19,6 +19,7 @@ from collections.abc import Collection
 from functools import partial
 from typing import Any, Final
 
+from trex_paxos.moved import present_name, stored_name
 from trex_paxos.service.definition.inner_functions import InnerFunctions, source_of
 
 _ERRORS: Final = [
@@ -73,7 +74,8 @@ _MOVED: Final = (
 """TRex's own values that a state may hold, and that snapshots name by another module.
 
 Each entry has the defining module, the module that snapshots name, and the value's name ("" for the
-whole module). So every release reads and writes the same names.
+whole module). So every release reads and writes the same names. Whole packages that were renamed
+are in ``moved.py``.
 """
 _ANNOTATE: Final = ".__annotate__"
 """``update_wrapper`` copies this function in place of the annotations."""
@@ -111,7 +113,8 @@ class Names:
         The module must be in a package that the service lists, or in the package of the service or
         of a base class.
         """
-        names = (module, *(stored for home, stored, _ in _MOVED if home == module))
+        earlier = (stored for home, stored, _ in _MOVED if home == module)
+        names = (module, stored_name(module), *earlier)
         return any(f"{name}.".startswith(f"{each}.") for name in names for each in self._packages)
 
     def name_of(self, thing: Any) -> str:  # noqa: ANN401
@@ -234,14 +237,14 @@ class Names:
         for home, stored, moved in _MOVED:
             if module == home and moved in ("", path):
                 return f"{stored}:{path}"
-        return f"{'' if module == self._cls.__module__ else module}:{path}"
+        return f"{'' if module == self._cls.__module__ else stored_name(module)}:{path}"
 
     def _parts(self, name: str) -> tuple[str, str]:
         module, _, path = name.partition(":")
         for home, stored, moved in _MOVED:
             if module == stored and moved in ("", path):
                 return home, path
-        return module or self._cls.__module__, path
+        return present_name(module) or self._cls.__module__, path
 
     def _new_name(self, thing: Any) -> str:  # noqa: ANN401
         if thing in _ALIASES:

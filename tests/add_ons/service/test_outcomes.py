@@ -12,7 +12,7 @@ from trex_paxos.core.levels import SERVICES_LEVEL
 from trex_paxos.service import command
 from trex_paxos.service.calls.outcomes import error_of, raised_of
 from trex_paxos.service.definition.service import service_of
-from trex_paxos.voters import ConfigError, Fenced, Rejected
+from trex_paxos.voters import CompactedError, ConfigError, Fenced, Rejected
 
 
 class BankError(Exception):
@@ -130,6 +130,12 @@ def test_an_error_that_moved_into_the_core_is_logged_with_the_bytes_of_version_0
     assert hashlib.sha256(raised.arguments).hexdigest().startswith("778a1ff0c95402fb")
     # By its full name, since another test may have loaded this class from an older release too.
     assert repr(type(error_of(raised, service_of(ListsAll)))) == repr(Rejected)
+
+
+def test_an_error_of_a_renamed_package_is_logged_with_its_earlier_module():
+    raised = raised_of(CompactedError(1, 5), service_of(ListsAll), level=SERVICES_LEVEL)
+    assert b"trex_paxos.runtime.deliveries" in raised.arguments
+    assert error_of(raised, service_of(ListsAll)).first_slot == 5
 
 
 def test_a_service_may_list_the_root_of_the_errors():
