@@ -5,23 +5,18 @@ The state machine in ``core`` makes all decisions, and the modules of this folde
 machine's actions. Start reading with ``node.py``, then ``gateway.py``.
 """
 
-from typing import TYPE_CHECKING
-
-from trex_paxos.lazy import lazily
-
-if TYPE_CHECKING:
-    from trex_paxos.core.metadata.commands import Member
-    from trex_paxos.core.metadata.nodes.ranges import TokenRanges
-    from trex_paxos.node.blocking import (
-        BlockingGateway,
-        BlockingNode,
-        open_gateway_blocking,
-        open_node_blocking,
-    )
-    from trex_paxos.node.gateway import Gateway, open_gateway
-    from trex_paxos.node.node import Node, open_node
-    from trex_paxos.node.peers import Peer, PeerRequest
-    from trex_paxos.node.position import NotAcknowledged, NotCurrent
+lazy from trex_paxos.core.metadata.commands import Member
+lazy from trex_paxos.core.metadata.nodes.ranges import TokenRanges
+lazy from trex_paxos.node.blocking import (
+    BlockingGateway,
+    BlockingNode,
+    open_gateway_blocking,
+    open_node_blocking,
+)
+lazy from trex_paxos.node.gateway import Gateway, open_gateway
+lazy from trex_paxos.node.node import Node, open_node
+lazy from trex_paxos.node.peers import Peer, PeerRequest
+lazy from trex_paxos.node.position import NotAcknowledged, NotCurrent
 
 __all__ = [
     "BlockingGateway",
@@ -39,10 +34,3 @@ __all__ = [
     "open_node",
     "open_node_blocking",
 ]
-
-if not TYPE_CHECKING:  # a listener and a client load subpackages, and need none of these
-    __getattr__ = lazily(
-        __name__,
-        __all__,
-        ("node.node", "node.gateway", "node.peers", "node.position", "node.blocking"),
-    )

@@ -46,7 +46,7 @@ def test_each_name_of_a_package_is_there_and_is_known_to_type_checkers(package):
     tree = ast.parse(Path(module.__file__).read_text())
     imports = [node for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)]
     known = {each.name for node in imports for each in node.names}
-    assert set(module.__all__) == known - {"TYPE_CHECKING", "lazily"}
+    assert set(module.__all__) == known
     with pytest.raises(AttributeError, match="no attribute 'nonsense'"):
         _ = module.nonsense
 

@@ -5,15 +5,14 @@ Start with ``api``, which has :class:`Client`. The basic requests are in ``base`
 modules build on them. ``blocking`` has the same client for programs that use threads.
 """
 
-from typing import TYPE_CHECKING
-
-from trex_paxos.client.api import Client, connect
-from trex_paxos.client.base import Rows
-from trex_paxos.client.driver.connection_state import ConnectionState
-from trex_paxos.client.driver.driver import Driver, open_driver
-from trex_paxos.client.driver.pipeline import Ticket
-from trex_paxos.client.leases import HeldLease
-from trex_paxos.core.request_errors import (
+lazy from trex_paxos.client.api import Client, connect
+lazy from trex_paxos.client.base import Rows
+lazy from trex_paxos.client.blocking import BlockingClient, connect_blocking
+lazy from trex_paxos.client.driver.connection_state import ConnectionState
+lazy from trex_paxos.client.driver.driver import Driver, open_driver
+lazy from trex_paxos.client.driver.pipeline import Ticket
+lazy from trex_paxos.client.leases import HeldLease
+lazy from trex_paxos.core.request_errors import (
     Compacted,
     Failed,
     Fenced,
@@ -26,12 +25,6 @@ from trex_paxos.core.request_errors import (
     Unauthorized,
     Unavailable,
 )
-from trex_paxos.lazy import lazily
-
-if TYPE_CHECKING:
-    from trex_paxos.client.blocking import BlockingClient, connect_blocking
-else:  # an asyncio program does not need the blocking client
-    __getattr__ = lazily(__name__, ("BlockingClient", "connect_blocking"), ("client.blocking",))
 
 __all__ = [
     "BlockingClient",

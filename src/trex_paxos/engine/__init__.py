@@ -5,8 +5,6 @@ in an event loop, and :func:`open_engine_blocking` in a thread. They take an :cl
 and an :class:`EngineNetwork`, such as :class:`FileStorage` and :class:`TcpNetwork`.
 """
 
-from typing import TYPE_CHECKING
-
 from trex_paxos.core.engine.engine import Engine
 from trex_paxos.core.engine.messages import MESSAGE_BYTES_MAX
 from trex_paxos.core.engine.records import RECORD_BYTES_MAX
@@ -30,16 +28,13 @@ from trex_paxos.core.request_errors import (
     Unavailable,
 )
 from trex_paxos.engine.storage import EngineStorage, first_records, format_storage
-from trex_paxos.lazy import lazily
-
-if TYPE_CHECKING:
-    from trex_paxos.engine.blocking import BlockingEngineVoter, open_engine_blocking
-    from trex_paxos.engine.file import FileStorage
-    from trex_paxos.engine.network import EngineNetwork, MemoryNetwork
-    from trex_paxos.engine.recovery import salvage
-    from trex_paxos.engine.sqlite import SqliteStorage
-    from trex_paxos.engine.tcp import TcpNetwork
-    from trex_paxos.engine.voter import EngineVoter, open_engine
+lazy from trex_paxos.engine.blocking import BlockingEngineVoter, open_engine_blocking
+lazy from trex_paxos.engine.file import FileStorage
+lazy from trex_paxos.engine.network import EngineNetwork, MemoryNetwork
+lazy from trex_paxos.engine.recovery import salvage
+lazy from trex_paxos.engine.sqlite import SqliteStorage
+lazy from trex_paxos.engine.tcp import TcpNetwork
+lazy from trex_paxos.engine.voter import EngineVoter, open_engine
 
 __all__ = [
     "MESSAGE_BYTES_MAX",
@@ -75,8 +70,3 @@ __all__ = [
     "open_engine_blocking",
     "salvage",
 ]
-
-if not TYPE_CHECKING:  # else a type checker would accept any name as part of this package
-    # tcp is last, because it needs more libraries than the rest of the engine.
-    _MODULES = ("network", "voter", "blocking", "file", "recovery", "sqlite", "tcp")
-    __getattr__ = lazily(__name__, __all__, [f"engine.{name}" for name in _MODULES])

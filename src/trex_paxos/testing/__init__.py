@@ -7,19 +7,14 @@ checks that the service's replicas stay equal. :func:`check_storage` tests an en
 :func:`check_machine` tests a state machine. Start reading at ``cluster.py``.
 """
 
-from typing import TYPE_CHECKING
-
-from trex_paxos.lazy import lazily
-
-if TYPE_CHECKING:
-    from trex_paxos.service.testing.blocking import open_shards_blocking
-    from trex_paxos.service.testing.cluster import open_shards
-    from trex_paxos.service.testing.determinism import NotDeterministic, check_deterministic
-    from trex_paxos.service.testing.moment import set_current
-    from trex_paxos.testing.blocking import BlockingCluster, open_cluster_blocking
-    from trex_paxos.testing.cluster import InProcessCluster, NotRestorable, open_cluster
-    from trex_paxos.testing.machine import WrongMachine, check_machine
-    from trex_paxos.testing.storage import WrongStorage, check_storage
+lazy from trex_paxos.service.testing.blocking import open_shards_blocking
+lazy from trex_paxos.service.testing.cluster import open_shards
+lazy from trex_paxos.service.testing.determinism import NotDeterministic, check_deterministic
+lazy from trex_paxos.service.testing.moment import set_current
+lazy from trex_paxos.testing.blocking import BlockingCluster, open_cluster_blocking
+lazy from trex_paxos.testing.cluster import InProcessCluster, NotRestorable, open_cluster
+lazy from trex_paxos.testing.machine import WrongMachine, check_machine
+lazy from trex_paxos.testing.storage import WrongStorage, check_storage
 
 __all__ = [
     "BlockingCluster",
@@ -37,17 +32,3 @@ __all__ = [
     "open_shards_blocking",
     "set_current",
 ]
-
-if not TYPE_CHECKING:  # else a type checker would take any name for one of this package
-    __getattr__ = lazily(
-        __name__,
-        __all__,
-        # The first two must load where only the engine is installed.
-        ("testing.storage", "testing.machine", "testing.cluster", "testing.blocking"),
-        add_ons={
-            "service.testing.blocking": ["open_shards_blocking"],
-            "service.testing.cluster": ["open_shards"],
-            "service.testing.determinism": ["NotDeterministic", "check_deterministic"],
-            "service.testing.moment": ["set_current"],
-        },
-    )
