@@ -1,9 +1,7 @@
 """A persistent map: each edit returns a new map that shares the unchanged parts.
 
-``Map`` is the C implementation from ``immutables`` if that package is installed. Otherwise ``Map``
-is the equivalent Python class below, which is a few times slower. That class keeps the entries in
-dicts, the leaves of a tree indexed by the bits of a key's hash. An edit copies one leaf and the
-nodes on the path to that leaf. Empty leaves are not removed.
+The entries are in dicts, the leaves of a tree indexed by the bits of a key's hash. An edit copies
+one leaf and the nodes on the path to that leaf. Empty leaves are not removed.
 
 Iteration order depends on hashes and insertion order. Callers that need an order must sort.
 """
@@ -11,11 +9,8 @@ Iteration order depends on hashes and insertion order. Callers that need an orde
 from __future__ import annotations
 
 from collections.abc import ItemsView, Iterable, Iterator, Mapping, ValuesView
-from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final
 
 LEAF_MAX: Final = 32
 """Maximum number of entries in a leaf. One more entry splits the leaf."""
@@ -25,16 +20,13 @@ MASK: Final = (1 << BITS) - 1
 HASH_BITS: Final = 60
 """Total hash bits used. Keys that agree in all of them share a leaf."""
 
-CALL_ENTRIES: Final = 8192
-"""Maximum number of entries that :func:`map_of` adds in one call of C code."""
-
-Node: TypeAlias = "list[Any] | dict[Any, Any]"
+type Node = list[Any] | dict[Any, Any]
 """A list of nodes, or a leaf."""
-_GONE: Final = object()
-"""A sentinel value that means: delete the key."""
+_GONE: Final = sentinel("_GONE")
+"""The value that deletes a key."""
 
 
-class Map(Mapping[K, V]):
+class Map[K, V](Mapping[K, V]):
     """An immutable mapping."""
 
     __slots__ = ("_root", "_size")
@@ -126,14 +118,14 @@ class Map(Mapping[K, V]):
         return f"Map({dict(self)})"
 
 
-class _Values(ValuesView[V]):
+class _Values[V](ValuesView[V]):
     _mapping: Map[Any, V]
 
     def __iter__(self) -> Iterator[V]:
         return chain.from_iterable(map(dict.values, self._mapping.leaves()))
 
 
-class _Items(ItemsView[K, V]):
+class _Items[K, V](ItemsView[K, V]):
     _mapping: Map[K, V]
 
     def __iter__(self) -> Iterator[tuple[K, V]]:
@@ -152,21 +144,3 @@ def _split(leaf: dict[Any, Any], depth: int) -> Node:
     for key, value in leaf.items():
         parts[hash(key) >> depth & MASK][key] = value
     return [_split(part, depth + BITS) for part in parts]
-
-
-def map_of(entries: Mapping[K, V]) -> Map[K, V]:
-    """Build ``Map(entries)`` in steps, so that other threads can run while a large map is built."""
-    if Map.__module__ != __name__:  # pragma: no cover - only with ``immutables``
-        built: Map[K, V] = Map()
-        items = iter(entries.items())
-        while some := dict(islice(items, CALL_ENTRIES)):
-            built = built.update(some)
-        return built
-    return Map(entries)
-
-
-if not TYPE_CHECKING:  # pragma: no branch - a type checker allows what both classes can do
-    try:
-        from immutables import Map
-    except ImportError:
-        pass

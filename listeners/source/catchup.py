@@ -18,7 +18,6 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from types import MappingProxyType
 from typing import IO, Final, TypeAlias
 
 import msgspec
@@ -297,7 +296,7 @@ class CatchupClient(CatchupConnection):
         directory: Path | None,
         trust: Trust,
         *,
-        addresses: Mapping[int, tuple[str, int]] = MappingProxyType({}),
+        addresses: Mapping[int, tuple[str, int]] = frozendict(),
         revoked: Revoked = frozenset,
         past: bool = False,
     ) -> None:

@@ -29,7 +29,7 @@ from trex_paxos.core.access.grants import (
     why_unreadable,
 )
 from trex_paxos.core.machine import TooOld
-from trex_paxos.core.maps import map_of
+from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata import queries
 from trex_paxos.core.metadata.commands import (
     PAGE_ROWS_MAX,
@@ -314,7 +314,7 @@ def answer_within(
             later = (each for each in sorted(state.leases) if each > after)
             shown = (each for each in later if _holds_any(state, each, readable))
             page = {each: state.leases[each] for each in islice(shown, PAGE_ROWS_MAX + 1)}
-            state = replace(state, leases=map_of(page))
+            state = replace(state, leases=Map(page))
         case ClaimGet(id=claim) if _is_hidden(grant, state, claim):
             return encode_reply(None)
         case RingList():

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from trex_paxos.core.maps import Map, map_of
+from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import Change, Claim, ClaimList, ClaimPut, Reason, Rejection
 from trex_paxos.core.metadata.ordered import NOTHING, Ordered, grouped, ungrouped
@@ -152,8 +152,8 @@ def claims_of(rows: Iterable[Claim]) -> Claims:
         queues.setdefault((claim.kind, claim.name), []).append(claim)
         on_lease.setdefault(claim.lease, []).append(id_)
     return Claims(
-        map_of(by_id),
-        map_of({place: _queue_of(queue) for place, queue in queues.items()}),
+        Map(by_id),
+        Map({place: _queue_of(queue) for place, queue in queues.items()}),
         Ordered.of(sorted(queues)),
         Map({lease: Ordered.of(ids) for lease, ids in on_lease.items()}),
     )

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import islice
-from types import MappingProxyType
 from typing import Final, TypeAlias
 
 Assignment: TypeAlias = dict[str, tuple[str, ...]]
 """The partitions of each worker, in the order in which the worker got them."""
-NO_LIMITS: Final[Mapping[str, int]] = MappingProxyType({})
+NO_LIMITS: Final[Mapping[str, int]] = frozendict()
 
 
 def assign(

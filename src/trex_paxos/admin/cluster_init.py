@@ -16,7 +16,6 @@ import tempfile
 import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from types import MappingProxyType
 from typing import Final
 
 import msgspec
@@ -141,8 +140,8 @@ def cluster_file(
     mode: str | None = None,
     data: Path = Path(),
     listen_host: str = "",
-    timing: Mapping[str, object] = MappingProxyType({}),
-    journal: Mapping[str, object] = MappingProxyType({}),
+    timing: Mapping[str, object] = frozendict(),
+    journal: Mapping[str, object] = frozendict(),
 ) -> str:
     """The text of a cluster file with one voter on each of ``hosts``. ``ports`` has three ports for
     each voter, then two for the stream. ``mode`` is the stream mode (None: written only as a

@@ -192,5 +192,5 @@ def test_the_import_loads_no_library_for_networks_cryptography_or_sql():
     names = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     loaded = {name.partition(".")[0] for name in names if not name.startswith("_")}
     assert not loaded & {"socket", "ssl", "asyncio", "http", "sqlite3"}
-    allowed = {"trex_paxos", "msgspec", "immutables", "typing_extensions", "sitecustomize"}
+    allowed = {"trex_paxos", "msgspec", "typing_extensions", "sitecustomize"}
     assert loaded - sys.stdlib_module_names <= allowed

@@ -11,7 +11,6 @@ began. These are rules ST4 and ST12 in ``__init__``. ``node.core.transfers`` car
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from types import MappingProxyType
 from typing import Final
 
 import msgspec
@@ -33,7 +32,7 @@ from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.plans import Plan, fetched_key
 from trex_paxos.core.metadata.rings.ring import Range
 
-NO_FAILURES: Final[Mapping[str, int]] = MappingProxyType({})
+NO_FAILURES: Final[Mapping[str, int]] = frozendict()
 
 
 class Obstacle(msgspec.Struct, frozen=True):

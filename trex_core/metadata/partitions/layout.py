@@ -26,7 +26,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from types import MappingProxyType
 from typing import Annotated, Final, Generic, NamedTuple, TypeVar
 
 import msgspec
@@ -262,9 +261,9 @@ class Health(NamedTuple):
     """A group's records below ``health/``: how much each worker can take, the failing partitions,
     the workers that have not stopped cleanly, and the recent deaths."""
 
-    intakes: Mapping[str, Stored[Intake]] = MappingProxyType({})
-    failures: Mapping[str, Stored[Failure]] = MappingProxyType({})
-    lives: Mapping[str, Stored[Mark]] = MappingProxyType({})
+    intakes: Mapping[str, Stored[Intake]] = frozendict()
+    failures: Mapping[str, Stored[Failure]] = frozendict()
+    lives: Mapping[str, Stored[Mark]] = frozendict()
     deaths: ConfigEntry | None = None
     trail: Trail = Trail()
 
