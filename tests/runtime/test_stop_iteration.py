@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import closing
-from pathlib import Path
 from types import SimpleNamespace
 
 import anyio
@@ -14,7 +13,6 @@ import trex_paxos
 from tests.helpers.waiting import SOON_S
 from trex_paxos.etcd.store import slices
 from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor, call_in_thread
-from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.testing import open_cluster_blocking
 
@@ -42,7 +40,7 @@ async def in_a_later_turn(function):
 
 WAYS = (
     call_in_thread,
-    call_in_pool,
+    asyncio.to_thread,
     in_daemon_executor,
     in_workers,
     in_a_later_turn,
@@ -62,13 +60,6 @@ async def test_the_task_that_waits_gets_an_error(way, kind):
     with anyio.fail_after(SOON_S), pytest.raises(RuntimeError, match="raised") as caught:
         await way(function)
     assert caught.value.__cause__ is stop
-
-
-@pytest.mark.anyio
-@pytest.mark.parametrize("way", [call_in_thread, call_in_pool, in_daemon_executor])
-async def test_the_error_of_a_thread_blames_the_function_and_not_a_coroutine(way):
-    with pytest.raises(RuntimeError, match=r"The function raised StopIteration"):
-        await way(iter(()).__next__)
 
 
 @pytest.mark.parametrize("kind", [StopIteration, NoMorePages], ids=["plain", "subclass"])
@@ -99,14 +90,3 @@ def test_a_blocking_copy_that_raises_it_is_called_again(kind):
         with opened("b") as second:
             second.wait_current(deadline_s=SOON_S)
     assert calls == ["a", "a"]
-
-
-def test_only_call_in_pool_uses_asyncio_to_thread():
-    package = Path(trex_paxos.__file__).parent
-    # rglob does not follow the links in the package, but it may begin at one.
-    files = [
-        *package.glob("*.py"),
-        *(py for part in package.iterdir() for py in part.rglob("*.py")),
-    ]
-    users = [file.name for file in files if "asyncio.to_thread(" in file.read_text()]
-    assert users == ["stop_iteration.py"]

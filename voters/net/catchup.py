@@ -35,7 +35,6 @@ from trex_paxos.core.wire.messages import (
     SnapshotOffer,
     SnapshotRequest,
 )
-from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.identity.credentials import Credentials, tls_trouble
 from trex_paxos.runtime.net.catchup_client import CatchupLink
 from trex_paxos.voters.logs import log
@@ -173,7 +172,7 @@ class VoterCatchup:
         already knows that it runs the cluster's machine.
         """
         if not name and not self._seats.machine.is_settled:
-            name = await call_in_pool(judge, data)
+            name = await asyncio.to_thread(judge, data)
         self._require_machine(name)
 
     def _require_machine(self, name: str) -> None:
@@ -220,7 +219,7 @@ class VoterCatchup:
         if download is None or download.offer != offer:
             if download is not None:
                 self._download = None
-                await call_in_pool(download.abort)
+                await asyncio.to_thread(download.abort)
             log(
                 logging.INFO,
                 "voter.snapshot.offered",
@@ -228,7 +227,7 @@ class VoterCatchup:
                 slot=offer.slot,
                 size_bytes=offer.size_bytes,
             )
-            download = self._download = await call_in_pool(self._snapshots.download, offer)
+            download = self._download = await asyncio.to_thread(self._snapshots.download, offer)
         while download.offset < offer.size_bytes:
             chunk = await _ask(link, SnapshotRequest(offer.slot, download.offset))
             if not isinstance(chunk, SnapshotChunk):
@@ -236,13 +235,13 @@ class VoterCatchup:
             if (chunk.slot, chunk.offset) != (offer.slot, download.offset) or not chunk.data:
                 raise SnapshotError("its archive sent a wrong part of the snapshot")
             try:
-                await call_in_pool(download.add, chunk.data)
+                await asyncio.to_thread(download.add, chunk.data)
             except SnapshotError, OSError:
                 self._download = None
                 raise
         self._download = None
         try:
-            return await call_in_pool(download.finish, self._genesis())
+            return await asyncio.to_thread(download.finish, self._genesis())
         except OtherHistoryError as error:
             self._refused = offer.chain, str(error)
             raise

@@ -64,7 +64,6 @@ from trex_paxos.core.wire.messages import (
     RepairRequest,
     SealTold,
 )
-from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.own_network import loopback_trouble
 from trex_paxos.runtime.net.resolver import address_to_bind, resolved
@@ -212,7 +211,7 @@ class Transport:
         self._udp = await _peer_socket(me)
         self._opened.callback(self._udp.close)
         await self._stream.open()
-        if trouble := await call_in_pool(loopback_trouble, self._cluster, me.id):
+        if trouble := await asyncio.to_thread(loopback_trouble, self._cluster, me.id):
             log(logging.WARNING, "voter.host.loopback", voter=me.id, why=trouble)
         # Nothing suspends from here on, so peers' messages are handled only after the return.
         await self._tls.listen(me.bind_host, me.peer_port, _peer_key(me))

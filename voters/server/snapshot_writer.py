@@ -22,7 +22,6 @@ from trex_paxos.core.monitoring.alarms import SNAPSHOT_ADVICE, one_line
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.core.monitoring.vitals import SKIPPED_MAX
 from trex_paxos.runtime.aio.forks import capture_until_s
-from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.journal import Journal
 
@@ -289,7 +288,7 @@ class SnapshotWriter:
                 started_s, self._may_pause = time.monotonic(), not waiting
                 hashed = StateHash(capture.sessions, capture.machine)
                 capture = replace(capture, machine=hashed.chunks())
-                oldest, why, wants_capture = await call_in_pool(self._save, capture)
+                oldest, why, wants_capture = await asyncio.to_thread(self._save, capture)
                 if wants_capture and self._replica and not self._is_late:
                     self.add_now(self._replica, waiting)
                     continue

@@ -92,7 +92,6 @@ from trex_paxos.core.wire.messages import (
     StatusRequest,
     Submit,
 )
-from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.system.portable import clock_ms
 from trex_paxos.voters.config import ResultsDifferError, VoterFailedError
@@ -473,7 +472,7 @@ class Voter(OwnClients):
                 self._journal.append(self._gate.records)  # their votes are never sent
                 with suppress(JournalFailedError):  # `close` raises it again, after unlocking
                     self._journal.submit(self.state)
-            await call_in_pool(self._journal.close)
+            await asyncio.to_thread(self._journal.close)
         except JournalFailedError as error:
             if self.failure is None:
                 self.failure = VoterFailedError(str(error))

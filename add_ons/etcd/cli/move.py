@@ -7,6 +7,7 @@ changed since that revision.
 
 from __future__ import annotations
 
+import asyncio
 import tempfile
 from collections import Counter
 from contextlib import closing, suppress
@@ -43,7 +44,6 @@ from trex_paxos.etcd.importer.reading import EtcdCopy, MoveObstacle
 from trex_paxos.etcd.importer.source import EtcdAccess, EtcdSource
 from trex_paxos.etcd.importer.target import EtcdTarget, OvertakenError
 from trex_paxos.health.fmt import plural
-from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 
 COMPARISONS_MAX: Final = 4
 """The maximum number of comparisons in one run. The second comparison finds no difference, unless a
@@ -172,7 +172,7 @@ class EtcdMove:
                 found += obstacles(copy, target, steps, self._permits)
             return steps, found
 
-        steps, found = await call_in_pool(compare)  # the leases are renewed meanwhile
+        steps, found = await asyncio.to_thread(compare)  # the leases are renewed meanwhile
         if not self._permits.overwrite:
             found += held_leases(await target.may_be_held(steps.revoked, self._call.deadline_s))
         if is_first and not self._permits.lower_revisions:

@@ -16,7 +16,6 @@ from weakref import WeakValueDictionary
 
 from trex_paxos.etcd.rpc import RpcCaller
 from trex_paxos.etcd.store.errors import timed_out
-from trex_paxos.runtime.aio.stop_iteration import call_for_future
 
 SLICE_ROWS: Final = 2048
 """About this many keys or events are handled in one slice: a few milliseconds."""
@@ -107,6 +106,6 @@ class Slicer:
                 self._waiting[connection] = slices
             if not done.cancelled():
                 try:
-                    done.set_result(call_for_future(self._timed, work))
+                    done.set_result(self._timed(work))
                 except Exception as error:  # noqa: BLE001 - its call raises it
                     done.set_exception(error)

@@ -23,7 +23,6 @@ from typing import Final
 import anyio
 
 from trex_paxos.partitions.client.waiting import LOG
-from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.output.logs import log_event
 
 LOOK_S: Final = 0.01
@@ -76,11 +75,11 @@ async def _free_threads() -> None:
     """Wait until each pool has had a free thread."""
     async with anyio.to_thread.current_default_thread_limiter():
         pass
-    await call_in_pool(threading.get_ident)
+    await asyncio.to_thread(threading.get_ident)
 
 
 async def _check_threads_are_seen(group: str) -> None:
-    if not (await _is_seen(anyio.to_thread.run_sync) and await _is_seen(call_in_pool)):
+    if not (await _is_seen(anyio.to_thread.run_sync) and await _is_seen(asyncio.to_thread)):
         why = (
             "TRex cannot see the threads of asyncio.to_thread or anyio.to_thread here. A "
             "tracer may wrap their calls, or the library is newer than TRex. Such a thread may "

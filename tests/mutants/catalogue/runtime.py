@@ -2,7 +2,6 @@
 
 from tests.mutants.tree import one
 
-DAEMONS = "src/trex_paxos/runtime/aio/daemon_threads.py"
 FORKS = "src/trex_paxos/runtime/aio/forks.py"
 AUTH = "src/trex_paxos/runtime/http/auth.py"
 GUARD = "src/trex_paxos/runtime/http/guard.py"
@@ -16,10 +15,6 @@ PORTABLE = "src/trex_paxos/runtime/system/portable.py"
 RESOLVER = "src/trex_paxos/runtime/net/resolver.py"
 UNIX = "src/trex_paxos/runtime/net/unix.py"
 
-BLAMED = (
-    "runtime/test_stop_iteration.py::"
-    "test_the_error_of_a_thread_blames_the_function_and_not_a_coroutine"
-)
 
 MUTANTS = (
     one(
@@ -247,29 +242,5 @@ MUTANTS = (
         "                await anyio.lowlevel.checkpoint_if_cancelled()\n",
         "",
         "runtime/test_own_task.py::test_a_cancelled_block_runs_nothing_that_follows_the_yield",
-    ),
-    one(
-        "stop-iteration-aside",
-        "a StopIteration in a thread is reported as an error of the function",
-        DAEMONS,
-        "call_for_future(call)",
-        "call()",
-        BLAMED + "[call_in_thread]",
-    ),
-    one(
-        "stop-iteration-executor",
-        "a StopIteration in a thread is reported as an error of the function",
-        DAEMONS,
-        "call_for_future(fn, ",
-        "fn(",
-        BLAMED + "[in_daemon_executor]",
-    ),
-    one(
-        "stop-iteration-pool",
-        "a StopIteration in a thread is reported as an error of the function",
-        "src/trex_paxos/runtime/aio/stop_iteration.py",
-        "to_thread(call_for_future, ",
-        "to_thread(",
-        BLAMED + "[call_in_pool]",
     ),
 )

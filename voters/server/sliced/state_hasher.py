@@ -19,7 +19,6 @@ from collections.abc import Callable
 from typing import Final
 
 from trex_paxos.core.monitoring.fingerprints import StateHash
-from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.snapshot_writer import (
     PAUSE_RATIO,
@@ -105,7 +104,7 @@ class StateHasher:
         return True
 
     async def _hash(self, slot: int, hashed: StateHash, captured_s: float) -> None:
-        worked_s, why = await call_in_pool(self._read, hashed)
+        worked_s, why = await asyncio.to_thread(self._read, hashed)
         self._task = None
         self._ended(captured_s + worked_s, why)
         if not why:

@@ -30,7 +30,6 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import prefix_end
 from trex_paxos.core.pacing import Doubling
 from trex_paxos.core.request_errors import Unauthorized, Unavailable
-from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.identity.credentials import TlsFault, tls_fault, tls_trouble
 from trex_paxos.runtime.output.logs import log_event
 
@@ -189,7 +188,7 @@ class PortFollower:
                     else:
                         if isinstance(news, WholeState):
                             self._settle(address, is_etcd)
-                            delivery = await call_in_pool(position.take, news)
+                            delivery = await asyncio.to_thread(position.take, news)
                         else:
                             delivery = position.take(news)
                         self._has_news = self._began_s is not None

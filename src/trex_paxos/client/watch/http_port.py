@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator
 from typing import Final
 from urllib.parse import urlencode
@@ -32,7 +33,6 @@ from trex_paxos.core.metadata.commands import (
     with_node,
 )
 from trex_paxos.core.stream.freshness import OLD_MS
-from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 
 SILENCE_S: Final = 35.0
 """After this many seconds without a byte the port counts as dead. A live port sends a heartbeat
@@ -164,7 +164,7 @@ async def http_news(
         if name == b"change":
             yield changes_in(data)
         elif name == b"reset":
-            whole = await call_in_pool(_whole, data)  # meanwhile leases are renewed
+            whole = await asyncio.to_thread(_whole, data)  # meanwhile leases are renewed
             if whole.slot < min(since, position.heard):
                 raise ConfigError(ANOTHER_CLUSTER)
             yield whole

@@ -13,7 +13,6 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import ParamSpec, TypeVar
 
-from trex_paxos.runtime.aio.stop_iteration import call_for_future
 from trex_paxos.runtime.aio.thread_pool import Job
 
 P = ParamSpec("P")
@@ -26,7 +25,7 @@ async def call_in_thread(call: Callable[[], T], *, awaits_start: bool = True) ->
 
     ``Thread.start`` blocks the event loop until the new thread runs, which takes long while many
     threads are busy. Without ``awaits_start``, a short-lived second thread does that waiting."""
-    job = Job(lambda: call_for_future(call), ())
+    job = Job(call, ())
 
     def start() -> None:
         try:
@@ -61,7 +60,7 @@ class DaemonExecutor(ThreadPoolExecutor):
 
         def work(future: Future[T]) -> None:
             try:
-                future.set_result(call_for_future(fn, *args, **kwargs))
+                future.set_result(fn(*args, **kwargs))
             except BaseException as error:  # noqa: BLE001 - raised by the task that waits
                 future.set_exception(error)
                 del future  # see runtime/interpreter/failures.py

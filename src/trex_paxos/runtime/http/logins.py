@@ -17,7 +17,6 @@ from weakref import WeakValueDictionary
 from trex_paxos.core.access import NAME_CHARS_MAX, Grant
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.aio.disk_calls import ask_disk
-from trex_paxos.runtime.aio.stop_iteration import call_for_future
 from trex_paxos.runtime.http.current import stamp_of
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.refusals import RefusalLog
@@ -143,7 +142,7 @@ class Logins:
             return True
         async with self._turn(address), self._turn():  # so that addresses take turns at the thread
             if fast not in self._proven and fast not in self._wrong:
-                hashing = self._thread.submit(call_for_future, _matches, password, known)
+                hashing = self._thread.submit(_matches, password, known)
                 matches = await asyncio.wrap_future(hashing)
                 if matches and known:
                     self._proven[fast] = known
