@@ -17,7 +17,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from trex_paxos.client.holding import decisions
-from trex_paxos.client.holding.health import STOPPED, Health
+from trex_paxos.client.holding.health import STOPPED, Health, cause_before_pass
 from trex_paxos.client.holding.options import SECONDS_MAX
 from trex_paxos.client.marked import check_room
 from trex_paxos.core.metadata import commands as limits
@@ -203,14 +203,15 @@ def health_after(report: HealthReport, marks: Marks, now_ms: int) -> Health:
         return Health()
     if report.status == "stopped":
         return STOPPED
-    error = marks.error.removeprefix(Cause.OVERDUE.value)
-    if not error.startswith(_REPORTED):  # C5: an error that keeps changing causes no writes
-        error = _REPORTED + (report.error[:ERROR_LENGTH_MAX] or "failing")
+    old, cause = Health(marks.down, marks.error, marks.cause), marks.cause
     if marks.down != "stopped":
-        return Health("failing", error)
-    is_late = marks.cause is Cause.STARTING and now_ms - marks.since_ms >= OVERDUE_MS
-    cause = Cause.OVERDUE if is_late or marks.cause is Cause.OVERDUE else Cause.STARTING  # C2
-    return Health("stopped", cause.value + error)
+        cause = None
+    elif cause is not Cause.OVERDUE:
+        cause = cause_before_pass((now_ms - marks.since_ms) / 1000 if cause is Cause.STARTING else 0)
+    error = _REPORTED + (report.error[:ERROR_LENGTH_MAX] or "failing")
+    new = Health("stopped", cause.value + error, cause) if cause else Health("failing", error)
+    is_first_report = not old.error.removeprefix(Cause.OVERDUE.value).startswith(_REPORTED)
+    return new if is_first_report or old.takes_new_error(new) else old
 
 
 def _has_stopped(marks: Marks) -> bool:

@@ -137,13 +137,18 @@ class Health(NamedTuple):
 
         errors = [prefix + each.error for each in streak.recent]
         may_rewrite = now_s - self.error_since_s >= REWRITE_S and not self.has_server_failed
-        if is_other or (may_rewrite and _has_changed(self.error, errors)):  # C5
+        if self.takes_new_error(new, errors if may_rewrite else ()):
             new = new._replace(error=errors[-1], error_since_s=now_s)
 
         reports = [prefix + each.report for each in streak.recent]
         if is_enough and (is_other or not self.report or _has_changed(self.report, reports)):
             new = new._replace(report=reports[-1])
         return new
+
+    def takes_new_error(self, new: Health, recent: Sequence[str] = ()) -> bool:
+        """True if the error is replaced when the health becomes ``new`` (C5). ``recent`` are the
+        errors of the last checks, if they are known and the error may be rewritten."""
+        return (new.down, new.cause) != (self.down, self.cause) or _has_changed(self.error, recent)
 
     def _cause_after(self, streak: Streak, rules: Rules, now_s: float) -> Cause | None:
         """Why the member is stopped after ``streak``; None if it is only failing."""
@@ -155,14 +160,19 @@ class Health(NamedTuple):
             return Cause.STANDBY
         if self.has_server_failed:  # C6
             return Cause.BROKEN
-        if self.down == "stopped" and not was_ruled_out:  # C2
-            return Cause.OVERDUE if now_s - streak.began_s >= OVERDUE_S else Cause.STARTING
+        if self.down == "stopped" and not was_ruled_out:
+            return cause_before_pass(now_s - streak.began_s)
         if rules.is_strict or (streak.is_certain and is_settled):  # C3
             return Cause.BROKEN
         return None
 
 
 STOPPED: Final = Health("stopped")
+
+
+def cause_before_pass(waited_s: float) -> Cause:
+    """Why a member is stopped whose check has not passed in its first ``waited_s`` seconds (C2)."""
+    return Cause.OVERDUE if waited_s >= OVERDUE_S else Cause.STARTING
 
 
 def failed_server(how: str) -> Health:
