@@ -372,8 +372,8 @@ async def open_replay(
     The part up to ``at_ms`` (milliseconds from the start) is applied and stored before the feed is
     yielded. The rest plays at ``speed``. ``directory`` must not hold a listener's DuckDB file yet.
 
-    Raises :class:`~dashboard.tui.recording.RecordingError` if the recording cannot be read, and
-    ``ConfigError`` and ``StoreError`` like :func:`~dashboard.tui.feed.open_feed`.
+    Raises :class:`~dashboard.recording.RecordingError` if the recording cannot be read, and
+    ``ConfigError`` and ``StoreError`` like :func:`~dashboard.feed.open_feed`.
     """
     read = await anyio.to_thread.run_sync(Recording, recording)
     header = read.header

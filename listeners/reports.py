@@ -47,7 +47,8 @@ class Reports:
         self.has_unlimited_ca = False
         """True if the listener has ``--client-ca`` without ``--users``."""
         self.look_for_problems: Callable[[int], tuple[Problem, ...]] | None = None
-        """Gets the time of the state's last confirmation, and gives the problems that count."""
+        """Gets the time of the state's last confirmation, and gives the problems that count, as
+        ``monitoring.problems.ProblemClock.look`` does. It is called every few seconds."""
         self._next_look_ms = 0
         self.keeps_files: bool | None = None
         """True if the voters are to warn when this listener falls silent."""
@@ -56,7 +57,8 @@ class Reports:
         self.port_certificate = Standing()
         """The most urgent of the certificates of the listener's ports."""
         self.first_caller = 0, ""
-        """The expiry and the name of the caller's certificate that is due for renewal first."""
+        """The expiry and the name of the caller's certificate that is due for renewal first.
+        The time is in seconds since 1970, and 0 means that there is nothing to report."""
         self.etcd_place = "", 0
         """The address and the group of the etcd endpoint."""
         self._lease = 0
@@ -193,11 +195,22 @@ class Reports:
             for _ in range(COPIES if self.keeps_files else 1):
                 self._report(leaving=True)
 
-    def at_once(self) -> None:
-        """Report now, because the machine may be gone before the next report is due."""
-        if self._timer is not None:
+    def set_etcd(self, state: int, address: str, group: int) -> None:
+        """Report the ``state`` of the etcd endpoint (a value of ``EtcdState``). Once ``group`` (a
+        number that interchangeable endpoints share) is not 0, also report it and ``address``."""
+        self.etcd = state
+        if group and (address, group) != self.etcd_place:
+            self.etcd_place = address, group
+            self.soon()
+
+    def set_keeps_files(self, *, keeps_files: bool) -> None:
+        """Report whether this listener's silence would leave files out of date."""
+        kept_files, self.keeps_files = self.keeps_files, keeps_files
+        # Report a change now, because the machine may be gone before the next report is due.
+        if kept_files is not None and kept_files != keeps_files and self._timer is not None:
             for _ in range(COPIES):
                 self._report()
+        self.announce()
 
     def _report(self, *, leaving: bool = False) -> None:
         replica = self._replica

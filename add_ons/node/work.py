@@ -24,7 +24,7 @@ from trex_paxos.core.metadata.nodes.steps import SILENT_TURN_MS
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.plans import progress_key
 from trex_paxos.core.request_errors import Rejected, TrexError
-from trex_paxos.listeners.listener import DeadlineError, replica_of, report_soon
+from trex_paxos.listeners.listener import DeadlineError, internals_of, replica_of
 from trex_paxos.node.client import node_plans
 from trex_paxos.node.copies import CopyCall
 from trex_paxos.node.core import actions
@@ -152,7 +152,7 @@ class NodeWork:
                 view = position.view
                 if (wanted := machine.preparation(view)) != self._prepared:
                     if await call_in_thread(partial(machine.prepare, view)):
-                        report_soon(position.listener)
+                        internals_of(position.listener).reports.soon()
                     self._prepared = wanted
         return position.view
 

@@ -38,12 +38,8 @@ from trex_paxos.listeners.children.last_state import StateSender
 from trex_paxos.listeners.children.launcher import LOG, HttpSetup, keep_running, service
 from trex_paxos.listeners.listener import (
     Listener,
+    internals_of,
     replica_of,
-    report_client_ca,
-    report_etcd,
-    report_expiry,
-    report_http,
-    report_plain,
 )
 from trex_paxos.runtime.aio.lazy_timers import sleep_at_least
 from trex_paxos.runtime.http.binding import UNIX, Callers, HttpOptions, is_exposed
@@ -145,9 +141,9 @@ class Ports:
             tasks.start_soon(part.keep_running, run)
 
         if self._is_plain:
-            report_plain(listener)
+            internals_of(listener).reports.is_plain = True
         if self._has_unlimited_ca:
-            report_client_ca(listener)
+            internals_of(listener).reports.has_unlimited_ca = True
         async with anyio.create_task_group() as tasks:
             if self._endpoint and self._serves_here:
                 start("--etcd", partial(serve_here, self._endpoint))
@@ -185,12 +181,13 @@ class Ports:
             callers = [(int(caller_until_s or 0), caller.decode(errors="replace"))]
             callers += [etcd.first_caller] if etcd else []
             first_caller = min((each for each in callers if each[0]), default=(0, ""))
-            report_expiry(listener, most_urgent(ports), first_caller)
+            reports = internals_of(listener).reports
+            reports.port_certificate, reports.first_caller = most_urgent(ports), first_caller
             if etcd is not None:
                 state = int(etcd.state_at(time.monotonic()))
-                report_etcd(listener, state, etcd.address, etcd.group)
+                reports.set_etcd(state, etcd.address, etcd.group)
             if self._service:
-                report_http(listener, EtcdState.SILENT if self._service.is_down else int(http or 0))
+                reports.http = EtcdState.SILENT if self._service.is_down else int(http or 0)
                 child_waits = int(http or 0) == EtcdState.STARTS
                 last_state.send_if_needed(self._service, child_waits=child_waits)
                 rings = self._rings.newest if self._rings else ()

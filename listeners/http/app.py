@@ -31,6 +31,7 @@ from trex_paxos.listeners.http.generators import for_generators
 from trex_paxos.listeners.http.history import StoredChanges
 from trex_paxos.listeners.http.openapi import Operation, document
 from trex_paxos.listeners.http.parameters import (
+    STEP_PATH,
     Level,
     Select,
     Since,
@@ -57,7 +58,6 @@ else:
 _UNBUFFERED: Final = {"x-accel-buffering": "no"}
 """Without this header, nginx holds events back until its buffer is full."""
 SERVICE_PATH: Final = "/v1/service/{method}"
-STEP_PATH: Final = "/v1/ring/step"
 NODE_PATH: Final = "/v1/nodes/{id}"
 WORK_PATH: Final = "/v1/nodes/{id}/work"
 BEGIN_PATH: Final = "/v1/answers/{id}/begin"

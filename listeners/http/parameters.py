@@ -22,6 +22,7 @@ from trex_paxos.runtime.system.files import check_depth, text_of
 SLOT_MAX: Final = (1 << 63) - 1
 SLOT_IN_TAG: Final = "([0-9]{1,19})(?:-(?:gzip|deflate|br|zstd))?"
 """The pattern of an ETag without the quotes. A proxy that compresses appends the content coding."""
+STEP_PATH: Final = "/v1/ring/step"
 WAIT_S_MAX: Final = 600.0
 """Longest wait that a request may ask for, in seconds."""
 PARAMETERS_MAX: Final = 16

@@ -15,8 +15,9 @@ from trex_paxos.core.wire.messages import (
     VoterDigest,
 )
 from trex_paxos.dashboard.state.view import View, reduce
-from trex_paxos.health.evidence.evidence import Evidence, Here, Place, Reception, Reply
+from trex_paxos.health.evidence.evidence import Evidence, Here, Place, Reception
 from trex_paxos.health.evidence.heard import Clock, Opened, Reported, Tipped
+from trex_paxos.health.evidence.reply import Reply
 from trex_paxos.health.gather.replies import evidence_of
 from trex_paxos.health.show import doctor
 

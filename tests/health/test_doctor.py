@@ -46,8 +46,9 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.dashboard.state import judgement
 from trex_paxos.dashboard.state.view import View, reduce
-from trex_paxos.health.evidence.evidence import Place, Reply
+from trex_paxos.health.evidence.evidence import Place
 from trex_paxos.health.evidence.heard import Clock, Opened, Reported, Tipped
+from trex_paxos.health.evidence.reply import Reply
 from trex_paxos.health.gather import probes
 from trex_paxos.health.show import doctor, status_report
 from trex_paxos.health.show.doctor import ALL_WELL, NO_LEADER, WRONG

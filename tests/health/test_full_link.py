@@ -4,7 +4,7 @@ import pytest
 
 from tests.health.evidence import LEADER, VOTERS, evidence, said, status, tip, view
 from trex_paxos.core.wire.messages import MissingVote, Waits
-from trex_paxos.health.evidence.evidence import Reply
+from trex_paxos.health.evidence.reply import Reply
 
 FOLLOWERS = [voter for voter in VOTERS if voter != LEADER]
 

@@ -23,7 +23,7 @@ from tests.helpers.command import Ran
 from trex_paxos.admin.cluster_init import init_cluster
 from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.wire.messages import NO_BALLOT, Era, Eras, PeerView, Seat
-from trex_paxos.health.evidence.evidence import Reply
+from trex_paxos.health.evidence.reply import Reply
 from trex_paxos.health.gather.replies import reply_of
 from trex_paxos.health.show import doctor
 from trex_paxos.health.show.status_report import status_json, status_words

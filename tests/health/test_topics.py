@@ -24,10 +24,11 @@ from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.core.wire.messages import Ballot, ListenerReport, Overflow
 from trex_paxos.dashboard.state import judgement
 from trex_paxos.dashboard.state.view import View, reduce
-from trex_paxos.health.evidence.evidence import Place, Reply
+from trex_paxos.health.evidence.evidence import Place
 from trex_paxos.health.evidence.heard import Opened, Span
 from trex_paxos.health.evidence.known_causes import CLOCK_APART_MS
 from trex_paxos.health.evidence.majority import RENEW
+from trex_paxos.health.evidence.reply import Reply
 from trex_paxos.health.judge import feature_levels
 from trex_paxos.health.judge.certificates import own_ends
 from trex_paxos.health.judge.disks import (
@@ -243,7 +244,7 @@ def test_the_alerts_have_the_same_thresholds():
 def test_the_status_loads_nothing_of_the_doctor_or_the_dashboard():
     code = "import sys, trex_paxos.health.show.status_report;print(*sys.modules)"
     ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    heavy = {f"trex_paxos.{each}" for each in ("dashboard.tui", "listeners", "voters.server")}
+    heavy = {f"trex_paxos.{each}" for each in ("dashboard", "listeners", "voters.server")}
     assert not set(ran.stdout.split()) & {*heavy, "textual", "duckdb"}
 
 

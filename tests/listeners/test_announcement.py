@@ -5,7 +5,7 @@ import pytest
 from tests.helpers.waiting import until_async
 from tests.listeners.backbone import DEADLINE_S, cluster, following
 from tests.listeners.workload import put
-from trex_paxos.listeners.listener import replica_of, report_files
+from trex_paxos.listeners.listener import internals_of, replica_of
 from trex_paxos.listeners.reports import Reports
 
 pytestmark = pytest.mark.anyio
@@ -21,11 +21,11 @@ async def test_it_is_sent_once_ready_and_again_at_the_first_heartbeat(monkeypatc
             replica = replica_of(listener)
             monkeypatch.setattr(replica.source, "report", sent.append)
             if not is_ready_first:
-                report_files(listener, keeps_files=True)
+                internals_of(listener).reports.set_keeps_files(keeps_files=True)
             replica.readiness.require(last)  # as after a read barrier
             replica.source.wake()
             await listener.wait_ready(DEADLINE_S)
-            report_files(listener, keeps_files=True)
+            internals_of(listener).reports.set_keeps_files(keeps_files=True)
             assert [(each.ready, each.keeps_files) for each in sent] == [(True, True)]
             voters.heartbeat()
             await until_async(lambda: len(sent) == 2, DEADLINE_S)

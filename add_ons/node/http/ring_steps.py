@@ -19,9 +19,8 @@ from starlette.responses import Response
 
 from trex_paxos.core.metadata.nodes.faults import shortened
 from trex_paxos.core.metadata.nodes.view import NodeRing
-from trex_paxos.listeners.http.app import STEP_PATH
 from trex_paxos.listeners.http.openapi import Operation
-from trex_paxos.listeners.http.parameters import WAIT_S_MAX, OfStep, asked, json_of
+from trex_paxos.listeners.http.parameters import STEP_PATH, WAIT_S_MAX, OfStep, asked, json_of
 from trex_paxos.listeners.http.queries import BODY_S
 from trex_paxos.listeners.http.responses import AsOf, encode
 from trex_paxos.listeners.http.watch import Watch

@@ -170,9 +170,9 @@ class ListenerThread:
                 await asyncio.shield(asyncio.wrap_future(sent))
 
     async def _report_files(self, listener: Listener) -> None:
-        from trex_paxos.listeners.listener import report_files
+        from trex_paxos.listeners.listener import internals_of
 
-        report_files(listener, keeps_files=self._is_silence_a_fault())
+        internals_of(listener).reports.set_keeps_files(keeps_files=self._is_silence_a_fault())
 
     def _is_silence_a_fault(self) -> bool:
         return self._settings.must_be_heard() and not self._is_unlisted
@@ -376,7 +376,7 @@ class ListenerThread:
     async def _follow(
         self, cluster: ClusterConfig, credentials: Path, port: Port | None, stopping: anyio.Event
     ) -> None:
-        from trex_paxos.listeners.listener import open_listener, report_problems
+        from trex_paxos.listeners.listener import internals_of, open_listener
 
         settings = self._settings
         opening = self._store.listening if self._store else open_listener
@@ -397,7 +397,7 @@ class ListenerThread:
                 }
             for file in self._files.values():
                 tasks.start_soon(file.run, listener)
-            report_problems(listener, self._problems.look)
+            internals_of(listener).reports.look_for_problems = self._problems.look
             await self._report_files(listener)
             if port is not None:
                 await port.serve(listener, stopping)

@@ -17,7 +17,7 @@ from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.listeners.http.anonymous import without_keys
 from trex_paxos.listeners.http.app import application
-from trex_paxos.listeners.listener import Listener, replica_of, report_http
+from trex_paxos.listeners.listener import Listener, internals_of, replica_of
 from trex_paxos.runtime.http.auth import OPEN_PATHS, SQL_PATH, Guarded
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.guard import Guard
@@ -101,7 +101,7 @@ class Port:
         self._refuses = False
         host = "" if self._sock.family == socket.AF_UNIX else self._sock.getsockname()[0]
         guard = Guard(replica_of(listener).cluster_id, lambda: None, host, is_local=True)
-        report_http(listener, EtcdState.ONLY_READS)
+        internals_of(listener).reports.http = EtcdState.ONLY_READS
         reads = _reads(listener, self._metrics, shows_keys=self._is_insecure or not host)
         async with serving(Guarded(reads, guard), self._sock.dup(), drains=True):
             await stopping.wait()

@@ -157,11 +157,13 @@ class OwnSource(ListenerSource):
     def report_on(self, renderer: Renderer) -> None:
         """Have the listener's reports carry the problems of ``renderer``. Their durations are not
         saved, so a restart resets them. With ``--via`` there is no listener, and so no report."""
-        from trex_paxos.listeners.listener import report_files, report_problems
+        from trex_paxos.listeners.listener import internals_of
 
-        report_files(self._listener, keeps_files=True)
+        internals_of(self._listener).reports.set_keeps_files(keeps_files=True)
         clock = ProblemClock({})
-        report_problems(self._listener, lambda ms: clock.look(renderer.undone(self._name), ms))
+        internals_of(self._listener).reports.look_for_problems = lambda ms: clock.look(
+            renderer.undone(self._name), ms
+        )
 
 
 class _ReadableRings(msgspec.Struct):

@@ -25,10 +25,10 @@ from trex_paxos.health.evidence.majority import (
     RENEW,
     Health,
     Known,
-    Silence,
     from_status,
     judge,
 )
+from trex_paxos.health.evidence.reply import Reply
 from trex_paxos.health.evidence.ring_counts import Kind, RingCount
 from trex_paxos.health.evidence.ring_report import RingReport
 from trex_paxos.health.evidence.ring_verdict import RingVerdicts
@@ -43,26 +43,6 @@ Each voter sends a heartbeat every second.
 """
 Report: TypeAlias = Status | VoterDigest
 """What a voter reports about itself, over TCP or in a heartbeat."""
-
-
-class Reply(msgspec.Struct, frozen=True):
-    """A voter's reply over TCP, after ``took_ms``.
-
-    If ``status`` is None, ``why`` is the reason. ``archive`` says where and why the voter's archive
-    (the process that serves catch-up) did not answer; "" if it answered or was not asked.
-    """
-
-    voter: int
-    status: Status | None
-    took_ms: int
-    why: str = ""
-    archive: str = ""
-    silence: Silence = "unknown"
-    address: str = ""
-    error: str = ""
-    """The whole error, of which ``why`` is the reason."""
-    listen_host: str = ""
-    """The one address on which the cluster file tells the voter to listen, if not its host."""
 
 
 class Place(msgspec.Struct, frozen=True):
@@ -250,7 +230,14 @@ class Evidence(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     @cached_property
     def known_causes(self) -> KnownCauses:
         """The faults that explain symptoms which several rules report."""
-        return KnownCauses(self)
+        return KnownCauses(
+            self.statuses,
+            self.replies,
+            self.revoked,
+            self.offsets_ms,
+            self.view.now_ms,
+            self.health,
+        )
 
     @cached_property
     def reports(self) -> dict[int, Report]:

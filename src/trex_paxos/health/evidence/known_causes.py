@@ -6,16 +6,14 @@ advice. If there is none, the rule lists the possible causes.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable, Mapping
+from typing import Final
 
 from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.wire.messages import Eras, Status
-from trex_paxos.health.evidence.majority import listed
+from trex_paxos.health.evidence.majority import Health, listed
+from trex_paxos.health.evidence.reply import Reply
 from trex_paxos.health.fmt import age
-
-if TYPE_CHECKING:
-    from trex_paxos.health.evidence.evidence import Evidence
 
 CLOCK_APART_MS: Final = 1_000
 """Wall clocks that differ by more than this get a note.
@@ -42,13 +40,21 @@ class KnownCauses:
     ``voter`` is the voter that has the symptom. Without one, all voters are examined.
     """
 
-    def __init__(self, evidence: Evidence) -> None:
-        self._statuses = evidence.statuses
-        self._replies = {each.voter: each for each in evidence.replies}
-        self._revoked = evidence.revoked
-        self._offsets_ms = evidence.offsets_ms
-        self._now_ms = evidence.view.now_ms
-        self._health = evidence.health
+    def __init__(
+        self,
+        statuses: Mapping[int, Status],
+        replies: Iterable[Reply],
+        revoked: frozenset[int],
+        offsets_ms: Mapping[int, int],
+        now_ms: int,
+        health: Health,
+    ) -> None:
+        self._statuses = statuses
+        self._replies = {each.voter: each for each in replies}
+        self._revoked = revoked
+        self._offsets_ms = offsets_ms
+        self._now_ms = now_ms
+        self._health = health
 
     def with_unrecorded_key(self) -> list[int]:
         """The voters that sign with another key than the log has for their disk."""

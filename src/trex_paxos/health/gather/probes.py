@@ -53,10 +53,10 @@ from trex_paxos.health.evidence.evidence import (
     MembersRead,
     Place,
     Reception,
-    Reply,
     TrustRead,
 )
 from trex_paxos.health.evidence.heard import Clock, Heard, Opened, Reported, Tipped, hear
+from trex_paxos.health.evidence.reply import Reply
 from trex_paxos.health.gather import own_pauses, trust_rules
 from trex_paxos.health.gather.member_probe import read_members
 from trex_paxos.health.gather.neighbours import neighbour_tables

@@ -13,9 +13,10 @@ from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry
 from trex_paxos.core.request_errors import Rejected, TrexError, Unauthorized, Unavailable
 from trex_paxos.core.wire.messages import Status
-from trex_paxos.health.evidence.evidence import Evidence, Reply
+from trex_paxos.health.evidence.evidence import Evidence
 from trex_paxos.health.evidence.heard import Heard
 from trex_paxos.health.evidence.majority import Silence
+from trex_paxos.health.evidence.reply import Reply
 from trex_paxos.runtime.identity.credentials import Credentials, TlsFault, tls_fault
 
 

@@ -12,7 +12,7 @@ from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS
 from trex_paxos.core.wire.messages import Eras
 from trex_paxos.health.codes import Code
-from trex_paxos.health.evidence.evidence import Evidence, Reply
+from trex_paxos.health.evidence.evidence import Evidence
 from trex_paxos.health.evidence.heard import Heard, awaited_ms, silent_after_ms
 from trex_paxos.health.evidence.heartbeats import is_waking
 from trex_paxos.health.evidence.known_causes import eras_of
@@ -25,6 +25,7 @@ from trex_paxos.health.evidence.majority import (
     silence_advice,
     unreachable_causes,
 )
+from trex_paxos.health.evidence.reply import Reply
 from trex_paxos.health.finding import Finding, Level, unchecked, well
 from trex_paxos.health.fmt import age, count, plural
 from trex_paxos.health.judge.stream import ARCHIVE_CAUSES, NOT_ALLOWED

@@ -345,7 +345,7 @@ MUTANTS = (
         "refused-read-own-wait",
         "a stored state is read only if the program has seen a timeout",
         "listeners/blocking.py",
-        "catch_up(self._listener, left_s)",
+        "self._listener._catch_up(left_s)",
         "self._listener.wait_ready(left_s)",
         "listeners/test_refused_reads.py"
         "::test_a_blocking_listeners_own_wait_does_not_count_as_wait_ready",
