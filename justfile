@@ -24,7 +24,7 @@ test *args:
         exec .venv/bin/python -m pytest -n auto --maxprocesses 4 --dist worksteal --quick "$@"
     fi
     parts=()
-    while [[ $1 =~ ^[a-z0-9]+$ && -d tests/$1 ]]; do
+    while [[ $1 =~ ^[a-z0-9_/]+$ && -d tests/$1 ]]; do
         parts+=("tests/$1" -m "not slow")
         shift
     done
@@ -45,8 +45,8 @@ test-stories *args:
         trap 'exit 130' INT
         # These voters fork the test's own process, which is slow once other stories have grown it.
         code=0
-        stories tests/voters tests/add_ons/service/voter || code=$?
-        stories --ignore tests/voters --ignore tests/add_ons/service/voter
+        stories tests/voters tests/client tests/add_ons/service/voter || code=$?
+        stories --ignore tests/voters --ignore tests/client --ignore tests/add_ons/service/voter
         exit $code
     fi
 

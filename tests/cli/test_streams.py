@@ -81,7 +81,7 @@ def test_a_backup_and_a_seed_go_through_pipes(tmp_path, monkeypatch, left):
 
 
 def test_a_recording_is_read_from_a_pipe(tmp_path):
-    recorded = Path(__file__).parents[1] / "recordings" / "quorum.trexrec.gz"
+    recorded = Path(__file__).parents[1] / "dashboard" / "recordings" / "quorum.trexrec.gz"
     with subprocess.Popen(["cat", recorded], stdout=subprocess.PIPE) as cat:
         (tmp_path / "link").symlink_to(f"/proc/self/fd/{cat.stdout.fileno()}")
         with _recording(tmp_path / "link") as copy:

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.helpers.product import FOLDERS
 from tests.tooling import pythons
 from tests.tooling.versions import PROJECT, REQUIRED
 from trex_paxos.admin.authority import AUTHORITY_KEY_FILE
@@ -253,12 +254,7 @@ def test_the_build_gets_the_package_s_sources_and_no_private_key():
     lines = (DEPLOY.parent / ".dockerignore").read_text().splitlines()
     first, *rules = (line for line in lines if line and not line.startswith("#"))
     allowed = {rule[1:] for rule in rules if rule.startswith("!")}
-    parts = {
-        path.resolve().name
-        for path in (DEPLOY.parent / "src/trex_paxos").iterdir()
-        if path.is_symlink()
-    }
-    assert first == "*" and parts | {"src", "deploy", "pyproject.toml", "setup.py"} <= allowed
+    assert first == "*" and {*FOLDERS, "deploy", "pyproject.toml", "setup.py"} <= allowed
     # The last rule that fits a file decides.
     last_allowed = max(place for place, rule in enumerate(rules) if rule.startswith("!"))
     for name in (AUTHORITY_KEY_FILE, PRIVATE_FILE, KEYS_FILE, "tls-combined.pem"):

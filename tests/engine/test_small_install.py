@@ -15,6 +15,7 @@ from packaging.utils import parse_wheel_filename
 from packaging.version import Version
 
 from tests.conftest import ROOT
+from tests.helpers.product import FOLDERS
 from tests.helpers.readme import run_block
 from tests.helpers.waiting import SOON_S
 from trex_paxos.admin.ports import PortBlock
@@ -75,7 +76,7 @@ def test_three_processes_count_with_only_the_engine_installed(tmp_path, monkeypa
 @pytest.mark.full
 def test_the_wheel_is_built_from_its_source_archive_and_ranks_below_the_whole(tmp_path):
     built = shutil.ignore_patterns("__pycache__", "*.egg-info", "build", "dist")
-    for folder in ("packaging", "src", "trex_core"):
+    for folder in ("packaging", *FOLDERS):
         shutil.copytree(ROOT / folder, tmp_path / folder, symlinks=True, ignore=built)
     run_block(f"{sys.executable} -m build --no-isolation --outdir out packaging/engine", tmp_path)
     assert [each.name for each in (tmp_path / "packaging").iterdir()] == ["engine"]

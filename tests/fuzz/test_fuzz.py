@@ -12,26 +12,12 @@ import sys
 
 import pytest
 
-from tests.conftest import ROOT
 from tests.fuzz.decoders import DECODERS, BrokenWordError, Decoder, outcomes
+from tests.helpers.product import ROOT, sources
 
 pytestmark = pytest.mark.computes
 
 CASES = 1500
-PACKAGES = (
-    "trex_core",
-    "voters",
-    "listeners",
-    "dashboard",
-    "src/trex_paxos/agent",
-    "src/trex_paxos/engine",
-    "add_ons/etcd",
-    "add_ons/node",
-    "add_ons/partitions",
-    "src/trex_paxos/agent/render",
-    "src/trex_paxos/runtime",
-    "add_ons/service",
-)
 TOTALS = {
     "voters.gateway": "whatever comes is answered, or closes the connection",
     "sql.request": "whatever comes is answered, or closes the connection",
@@ -161,7 +147,7 @@ KNOWN = {
     "src/trex_paxos/client/watch/exchange.py": "watch.failure",
     "voters/storage/segments.py": "journal.",
     "voters/net/archive_channel.py": None,  # lines that its own voter writes
-    "src/trex_paxos/client/driver/admin.py": None,  # of a reply that wire.decode_reply took, from a voter by TLS
+    "src/trex_paxos/client/driver/admin.py": None,  # a decoded reply, from a voter by TLS
     "src/trex_paxos/client/driver/driver.py": None,  # the same
     "src/trex_paxos/client/driver/arguments.py": None,  # what it has just encoded itself
     "listeners/sql/queries.py": None,  # the tree that DuckDB's parser made of a query
@@ -173,7 +159,7 @@ KNOWN = {
     "listeners/children/launcher.py": None,  # what its own listener gives it
     "src/trex_paxos/runtime/identity/credentials.py": None,  # the operator's own certificate
     "trex_core/monitoring/vitals.py": None,  # lines that its own voter or listener writes
-    "src/trex_paxos/admin/authority.py": None,  # files of the operator's own, read by access.holder_of
+    "src/trex_paxos/admin/authority.py": None,  # the operator's files, read by access.holder_of
     "src/trex_paxos/cli/keyfiles/formats.py": None,  # the same: what `trex config apply` is given
     "src/trex_paxos/cli/keyfiles/consul_etcd.py": None,  # and `trex config import`
     "add_ons/etcd/importer/source.py": None,  # and the etcd that the operator names to it
@@ -181,7 +167,7 @@ KNOWN = {
     "src/trex_paxos/client/txnfile.py": "http.txn",
     "listeners/writes/holders.py": None,  # an error that its own process has encoded
     "listeners/writes/orders.py": None,  # a body that the route's own decoder has taken
-    "src/trex_paxos/agent/render/sources.py": None,  # the answer of the listener that the user names
+    "src/trex_paxos/agent/render/sources.py": None,  # from the listener that the user names
     "src/trex_paxos/agent/render/parsing.py": None,  # tests/agent/render/test_filters.py
     "src/trex_paxos/agent/dns/answers.py": None,  # tests/agent/dns/test_bad_input.py
     "src/trex_paxos/agent/dns/wire.py": None,  # the same
@@ -225,12 +211,7 @@ def decodes(source: str) -> bool:
 
 
 def test_no_module_decodes_that_is_not_listed():
-    found = {
-        str(path.relative_to(ROOT))
-        for package in PACKAGES
-        for path in sorted((ROOT / package).rglob("*.py"))
-        if decodes(path.read_text())
-    }
+    found = {str(path.relative_to(ROOT)) for path in sources() if decodes(path.read_text())}
     assert found == set(KNOWN), "add a decoder to tests/fuzz/decoders.py, then its module here"
     for module, prefix in KNOWN.items():
         assert prefix is None or any(name.startswith(prefix) for name in DECODERS), module

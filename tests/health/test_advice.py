@@ -32,7 +32,7 @@ from trex_paxos.health.finding import LEVELS
 from trex_paxos.health.judge.leadership import ELECTIONS_MS
 from trex_paxos.health.judge.verdict import Verdict
 
-RUNS = Path(__file__).parents[1] / "recordings"
+RUNS = Path(__file__).parents[1] / "dashboard" / "recordings"
 SLOW = settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 
 

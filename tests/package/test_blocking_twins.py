@@ -9,7 +9,7 @@ import re
 import pytest
 
 import trex_paxos
-from tests.helpers.readme import README
+from tests.helpers.product import sources
 
 TWINS = {
     "engine:BlockingEngineVoter": "engine:EngineVoter",
@@ -19,16 +19,16 @@ TWINS = {
     "node.blocking:BlockingNode": "node.node:Node",
     "testing.blocking:BlockingCluster": "testing.cluster:InProcessCluster",
     "voters.blocking:BlockingVoter": "voters.server.voter:Voter",
-    "voters.client.blocking:BlockingBarrier": "voters.client.recipes:Barrier",
-    "voters.client.blocking:BlockingClient": "voters.client.api:Client",
-    "voters.client.blocking:BlockingCounter": "voters.client.recipes:Counter",
-    "voters.client.blocking_driver:BlockingDriver": "voters.driver.driver:Driver",
+    "client.blocking:BlockingBarrier": "client.recipes:Barrier",
+    "client.blocking:BlockingClient": "client.api:Client",
+    "client.blocking:BlockingCounter": "client.recipes:Counter",
+    "client.blocking_driver:BlockingDriver": "client.driver.driver:Driver",
     "partitions.client.blocking:BlockingPartitions": ("partitions.client.groups:Partitions"),
     "partitions.client.partition:BlockingPartition": ("partitions.client.partition:Partition"),
-    "voters.client.plans.api:BlockingPlans": "voters.client.plans.api:Plans",
-    "voters.client.registration:BlockingRegistration": "voters.client.registration:Registration",
-    "voters.client.rings:BlockingRings": "voters.client.rings:Rings",
-    "voters.client.watch.watches:BlockingWatch": "voters.client.watch.watches:PrefixWatch",
+    "client.plans.api:BlockingPlans": "client.plans.api:Plans",
+    "client.registration:BlockingRegistration": "client.registration:Registration",
+    "client.rings:BlockingRings": "client.rings:Rings",
+    "client.watch.watches:BlockingWatch": "client.watch.watches:PrefixWatch",
 }
 INTERNAL = "only TRex itself uses it"
 ASYNCHRONOUS = "it gives or takes an object that belongs to an event loop"
@@ -102,9 +102,8 @@ def test_a_blocking_class_has_all_that_its_twin_has(name):
 
 def test_every_blocking_class_is_compared():
     found = set()
-    for package in ("src", "listeners", "voters"):
-        for file in (README.parent / package).rglob("*.py"):
-            found.update(re.findall(r"^class (Blocking\w+)", file.read_text(), re.MULTILINE))
+    for file in sources():
+        found.update(re.findall(r"^class (Blocking\w+)", file.read_text(), re.MULTILINE))
     assert found == {name.partition(":")[2] for name in TWINS}
 
 

@@ -8,9 +8,9 @@ import re
 
 import pytest
 
-from tests.tooling.test_house import ROOT, sources
+from tests.helpers.product import FOLDERS, ROOT, sources
 
-PRODUCT = ("trex_core", "voters", "listeners", "dashboard", "src", "examples", "deploy")
+PRODUCT = (*FOLDERS, "examples", "deploy")
 ALLOWED = {
     "_current_frames": {
         "add_ons/service/testing/class_source.py",

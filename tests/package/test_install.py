@@ -12,22 +12,15 @@ from pathlib import Path
 
 import pytest
 
+from tests.helpers.product import FOLDERS, LINKS, ROOT
 from trex_paxos.cli.commands.deploy_files import MODES
-
-ROOT = Path(__file__).parents[2]
-FOLDERS = {
-    "core": "trex_core",
-    "voters": "voters",
-    "listeners": "listeners",
-    "dashboard": "dashboard",
-}
 
 
 @pytest.fixture
 def with_links(tmp_path):
     source = tmp_path / "source"
     leftovers = shutil.ignore_patterns("__pycache__", "*.egg-info")
-    for folder in ("src", "deploy", *FOLDERS.values()):
+    for folder in (*FOLDERS, "deploy"):
         shutil.copytree(ROOT / folder, source / folder, symlinks=True, ignore=leftovers)
     for name in ("pyproject.toml", "setup.py", "MANIFEST.in", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, source)
@@ -37,7 +30,7 @@ def with_links(tmp_path):
 @pytest.fixture
 def without_links(with_links):
     """Each link is a file that holds its target, as git and pip leave it."""
-    for part, folder in FOLDERS.items():
+    for part, folder in LINKS.items():
         link = with_links / "src" / "trex_paxos" / part
         link.unlink()
         link.write_text(f"../../{folder}")
@@ -55,7 +48,7 @@ def built(kind: str, source: Path) -> Path:
 
 
 def missing_in(wheel: Path) -> set[str]:
-    folders = {f"trex_paxos/{part}": ROOT / folder for part, folder in FOLDERS.items()}
+    folders = {f"trex_paxos/{part}": ROOT / folder for part, folder in LINKS.items()}
     wanted = {
         str(Path(name, path.relative_to(folder)))
         for name, folder in {"": ROOT / "src", **folders}.items()
@@ -69,6 +62,15 @@ def missing_in(wheel: Path) -> set[str]:
 
 def test_a_wheel_is_whole_without_links(without_links):
     assert missing_in(built("wheel", without_links)) == set()
+
+
+def test_a_wheel_has_no_module_of_an_earlier_build(with_links):
+    left = with_links / "build/lib/trex_paxos/voters/client/api.py"
+    left.parent.mkdir(parents=True)
+    left.touch()
+    with zipfile.ZipFile(built("wheel", with_links)) as archive:
+        assert "trex_paxos/voters/client/api.py" not in archive.namelist()
+    assert not left.exists(), "the build has used another folder"
 
 
 def test_a_source_archive_is_whole_without_links(without_links, tmp_path):

@@ -12,10 +12,9 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.helpers.releases import ROOT
+from tests.helpers.product import ROOT, sources
 
 LIST = Path(__file__).with_suffix(".list")
-FOLDERS = ("add_ons", "src/trex_paxos", "trex_core", "voters", "listeners", "dashboard")
 PREFIXED = {
     "Expiry": ("certificate.ends", "certificate.invalid"),
     "FolderWriter": ("credentials.read", "credentials.refused", "credentials.missing"),
@@ -35,8 +34,7 @@ def released() -> set[str]:
 
 
 def _modules(root: Path) -> Iterator[ast.Module]:
-    files = {path.resolve() for name in FOLDERS for path in (root / name).rglob("*.py")}
-    return (ast.parse(path.read_text()) for path in files)
+    return (ast.parse(path.read_text()) for path in sources(root=root))
 
 
 def _texts(tree: ast.AST) -> set[str]:

@@ -3,14 +3,13 @@
 import logging
 import re
 
-from tests.conftest import ROOT
-from tests.released.log_events import FOLDERS
+from tests.helpers.product import ROOT, sources
 from trex_paxos.runtime.output.logs import LOGGERS, log_event
 
 
 def test_each_logger_of_the_source_gives_its_fields(caplog):
     names = set()
-    for path in (path for folder in FOLDERS for path in (ROOT / folder).rglob("*.py")):
+    for path in sources():
         source = path.read_text()
         names.update(re.findall(r'getLogger\("(trex[\w.]*)"\)', source))
         names.update(f"trex.listener.{each}" for each in re.findall(r'getChild\("(\w+)"', source))

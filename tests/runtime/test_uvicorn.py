@@ -12,7 +12,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from trex_paxos.runtime.http.connection import Connection
 
 TESTED = (0, 59)
-"""Raise this and the bound once tests/listeners/http and tests/add_ons/etcd pass with a newer version."""
+"""Raise this and the bound once the tests of the HTTP and etcd ports pass with a newer version."""
 
 
 def test_no_version_newer_than_the_tested_one_is_installed():

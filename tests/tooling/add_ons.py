@@ -1,4 +1,4 @@
-"""The part of the full run that has the add-ons' stories: ``python -m tests.tooling.add_ons [NAME...]``.
+"""The add-ons' stories in the full run: ``python -m tests.tooling.add_ons [NAME...]``.
 
 An add-on is frozen, so its stories run only if something that they rest on has changed since the
 last release. They run one at a time, since competing workers would starve their processes.
@@ -24,7 +24,13 @@ PASSED = (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED)
 
 def folders_at_risk(name: str) -> list[str]:
     """A change in one of these folders makes the add-on's stories run."""
-    return [f"add_ons/{name}", f"tests/{name}", "trex_core", "voters", "src/trex_paxos/client"]
+    return [
+        f"add_ons/{name}",
+        f"tests/add_ons/{name}",
+        "trex_core",
+        "voters",
+        "src/trex_paxos/client",
+    ]
 
 
 def first_at_risk(name: str, paths: Iterable[str]) -> str | None:
@@ -46,7 +52,7 @@ def run_stories(name: str, root: Path) -> bool:
     """Run the add-on's stories, and return whether all have passed. Each folder gets a new process:
     a service's voters fork the test's own, which is slow once other stories have grown it."""
     codes = []
-    for folder in sorted({file.parent for file in root.glob(f"tests/{name}/**/test_*.py")}):
+    for folder in sorted({file.parent for file in root.glob(f"tests/add_ons/{name}/**/test_*.py")}):
         files = sorted(folder.glob("test_*.py"))
         command = [sys.executable, "-m", "pytest", "-m", "add_on", *files]
         codes.append(subprocess.run(command, cwd=root).returncode)
@@ -58,11 +64,11 @@ def main(named: list[str], release: str = LAST, root: Path = ROOT) -> int:
     for name in named or NAMES:
         reason = "it was named" if named else reason_to_run(name, release, root)
         if reason:
-            print(f"The stories of tests/{name} run, because {reason}.", flush=True)
+            print(f"The stories of tests/add_ons/{name} run, because {reason}.", flush=True)
             has_failed |= not run_stories(name, root)
         else:
             print(
-                f"SKIPPED the stories of tests/{name}: nothing in "
+                f"SKIPPED the stories of tests/add_ons/{name}: nothing in "
                 f"{', '.join(folders_at_risk(name))} has changed since the last release "
                 f"({release}). To run them anyway: just test-add-ons {name}",
                 flush=True,

@@ -20,7 +20,10 @@ class Part(NamedTuple):
 
 
 CORE = ("trex_core/*",)
-RUNTIME = ("src/trex_paxos/runtime/*",)
+RUNTIME = (
+    "src/trex_paxos/runtime/*",
+    *(f"src/trex_paxos/{name}.py" for name in ("__init__", "add_ons", "commands", "moved")),
+)
 DEPENDENCIES = ("pyproject.toml", ".ci/constraints.txt")
 TABLE_OF_FORMATS = "docs/internals/formats.md"
 FORMATS = (
@@ -51,8 +54,7 @@ PAXOS = ("paxos", "locks", "spares", "parts", "stalls")
 SICKNESS = ("sickness", "two-faults", "overload", "overload-lasting")
 CLIENTS = ("fleets", "members", "plans")
 CLUSTERS = (
-    "package/test_embedding.py",
-    "package/test_failed_import.py",
+    "package/*",
     "doors/*",
     "e2e/test_*",
     "e2e/faults/*",
@@ -76,6 +78,7 @@ AGENTS = (
     "e2e/stream/test_overflow.py",
 )
 """The stories that run an agent, or render a file."""
+TOOLS = ("dashboard/*", "cli/*", "health/*", "admin/*")
 PAGES = (
     "e2e/docs/test_pages.py",
     "tooling/manual/test_generated.py",
@@ -83,21 +86,30 @@ PAGES = (
 )
 
 PARTS = {
-    "agent": Part(("*/agent/*", "*/render/*"), AGENTS, ("members",)),
+    "agent": Part(("*/agent/*",), AGENTS, ("members",)),
     "voters": Part(
-        ("voters/*",),
-        ("voters/*", "simulation/*", "adversary/*", "linear/*", "writes/*", "*agent*", *CLUSTERS),
+        ("voters/*", "src/trex_paxos/client/*"),
+        (
+            "voters/*",
+            "client/*",
+            "simulation/*",
+            "adversary/*",
+            "linear/*",
+            "*/writes/*",
+            "*agent*",
+            *CLUSTERS,
+        ),
         (*PAXOS, *SICKNESS, *CLIENTS, "staleness", "nodes", "partitions", "flood", "linear"),
     ),
     "listeners": Part(
-        ("listeners/*",),
-        ("listeners/*", "writes/*", "*/listener/*", "*/http/*", *AGENTS, *CLUSTERS),
+        ("listeners/*", "src/trex_paxos/metrics.py"),
+        ("listeners/*", "*/listener/*", "*/http/*", *AGENTS, *CLUSTERS),
         ("paxos", "staleness", "flood"),
         ("test-lowest",),
     ),
-    "dashboard": Part(
-        ("dashboard/*", "tests/dashboard/*"),
-        ("dashboard/*", "*/tools/*", "*agent*", "e2e/docs/*", *CLUSTERS),
+    "the operator's tools": Part(
+        (*TOOLS, *(f"{top}/{each}" for top in ("src/trex_paxos", "tests") for each in TOOLS)),
+        (*TOOLS, "*/tools/*", "*agent*", "e2e/docs/*", *CLUSTERS),
     ),
     "engine": Part(
         ("src/trex_paxos/engine/*", "packaging/engine/*", "tests/core/engine/simulation/*"),
@@ -113,18 +125,18 @@ PARTS = {
     "testing": Part(("src/trex_paxos/testing/*",), ("*testing/*", "engine/*")),
     "node": Part(
         ("add_ons/node/*", "tests/add_ons/node/simulation/*"),
-        ("node/*", "core/node/*"),
+        ("add_ons/node/*", "core/node/*"),
         ("nodes",),
         ("coverage",),
     ),
     "partitions": Part(
         ("add_ons/partitions/*", "tests/add_ons/partitions/simulation/*"),
-        ("partitions/*", "e2e/docs/test_workers.py"),
+        ("add_ons/partitions/*", "e2e/docs/test_workers.py"),
         ("partitions", "stacks"),
         ("coverage",),
     ),
-    "service": Part(("add_ons/service/*",), ("service/*",)),
-    "etcd": Part(("add_ons/etcd/*",), ("etcd/*",), (), ("coverage",)),
+    "service": Part(("add_ons/service/*",), ("add_ons/service/*",)),
+    "etcd": Part(("add_ons/etcd/*",), ("add_ons/etcd/*",), (), ("coverage",)),
     "the core's tests": Part(("tests/core/*",), ("core/*",)),
     "the simulator": Part(
         ("tests/simulator/*", "tests/simulate/*", "tests/voters/chaos.py"),
@@ -144,12 +156,8 @@ PARTS = {
     "the files to deploy": Part(
         ("deploy/*", "src/trex_paxos/version.py"),
         (
-            "deploy/test_deploy.py",
-            "test_install*",
-            "deploy/test_shape_link.py",
-            "deploy/test_recovery_policy.py",
-            "deploy/test_repair.py",
-            "deploy/test_repair_steps.py",
+            "deploy/*",
+            "package/test_install.py",
             "e2e/docs/test_install_page.py",
             "e2e/docs/test_recovery_commands.py",
             "e2e/docs/test_production.py",

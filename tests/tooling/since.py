@@ -37,7 +37,7 @@ EVERY_PART = [
 ]
 UPGRADES = ("tests/e2e/operations/test_upgrade_with_agent.py", "tests/engine/test_upgrade.py")
 """These have a case for each version. The gate has the upgrade of voters and listeners."""
-FORKING = ("tests/voters/", "tests/add_ons/service/voter/")
+FORKING = ("tests/voters/", "tests/client/", "tests/add_ons/service/voter/")
 """These stories get processes of their own. The recipe ``test-stories`` says why."""
 CHECKERS = ("mypy", "ruff")
 """The tools in ``pyproject.toml`` whose settings matter only to ``just check``."""
@@ -151,7 +151,8 @@ def add_add_ons(choice: Choice, changes: Changes) -> None:
         paths = [path for path in changes.paths if part_of(path) != "what the gate checks"]
         if path := add_ons.first_at_risk(name, [*paths, *changes.changed_tests]):
             cause = changes.changed_tests.get(path, path)
-            choice.reasons.append(f"All stories of tests/{name}, because {cause} has changed.")
+            folder = f"tests/add_ons/{name}"
+            choice.reasons.append(f"All stories of {folder}, because {cause} has changed.")
             names.append(name)
     if names:
         choice.commands.append(["test-add-ons", *names])

@@ -32,8 +32,8 @@ PARTS = {
     ),
     "long-tests": Part("pytest -q --long -m long"),
     "uvloop": Part(
-        "pytest -q -n 4 --loop uvloop tests/voters tests/listeners tests/dashboard tests/agent "
-        "tests/agent/render"
+        "pytest -q -n 4 --loop uvloop tests/voters tests/client tests/listeners tests/dashboard "
+        "tests/cli tests/health tests/admin tests/agent"
     ),
     "search": Part("tests.search --ballots 3 --slots 2", "--cpu-s 20", "--cpu-s 1800"),
     **{

@@ -29,7 +29,7 @@ def test_of_another_part():
 def repository(tmp_path):
     repository = Repository(tmp_path)
     for name in NAMES:
-        repository.write(f"src/trex_paxos/{name}/code.py", f"tests/{name}/code.py")
+        repository.write(f"add_ons/{name}/code.py", f"tests/add_ons/{name}/code.py")
     repository.write("trex_core/code.py", "voters/code.py", "listeners/code.py")
     repository.commit()
     repository.git("branch", RELEASE)

@@ -14,22 +14,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.helpers.product import FOLDERS, ROOT, sources
 from tests.helpers.readme import shell_blocks
+from tests.tooling.since import part_of
 
-ROOT = Path(__file__).parents[2]
 PYTHON = Path(sys.executable)
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
-FOLDERS = (
-    "trex_core",
-    "voters",
-    "listeners",
-    "dashboard",
-    *(
-        f"src/trex_paxos/{name}"
-        for name in ("runtime", "service", "testing", "engine", "agent", "render")
-    ),
-    *(f"src/trex_paxos/{name}" for name in ("node", "partitions", "etcd")),
-)
 PURE = {
     "trex_core": "trex_paxos.core.",
     "add_ons/node/core": "trex_paxos.node.core.",
@@ -42,7 +32,7 @@ CORE_STDLIB = {
     "array", "contextlib", "typing", "tomllib", "unicodedata", "urllib", "zlib",
 }  # fmt: skip
 """What the core may use of the standard library: nothing that reads a clock, a disk or chance."""
-CORE_THIRD_PARTY = {"msgspec", "immutables"}
+CORE_THIRD_PARTY = {"msgspec"}
 CORE_CIPHERS = {
     "cryptography.exceptions",
     "cryptography.hazmat.primitives.ciphers.aead",
@@ -57,10 +47,6 @@ CORE_CERTIFICATES = {
     "cryptography.x509.oid",
 }
 """What ``access`` alone may: it reads certificates, as bytes."""
-
-
-def sources(*folders: str) -> list[Path]:
-    return sorted(path for folder in folders for path in (ROOT / folder).rglob("*.py"))
 
 
 def imported(path: Path) -> set[str]:
@@ -80,6 +66,15 @@ def test_the_two_commands_set_all_up_alike():
     assert (
         tests.replace("--no-compile -e '.[dev]'", "-e .").replace("just test", "trex demo") == demo
     )
+
+
+def test_every_file_of_the_product_is_in_the_list_of_folders_and_in_a_part():
+    """Otherwise the checks of the sources would pass without reading it."""
+    package = ROOT / "src" / "trex_paxos"
+    files = {path.resolve() for path in package.rglob("*.py", recurse_symlinks=True)}
+    assert files == {path.resolve() for path in sources()}
+    names = (path.relative_to(ROOT).as_posix() for path in sources())
+    assert [name for name in names if not part_of(name)] == []
 
 
 def test_import_contracts_hold():
@@ -112,7 +107,7 @@ def test_core_imports_only_what_is_pure(path):
 
 @pytest.mark.parametrize(
     "path",
-    [path for path in sources(*FOLDERS) if path.stat().st_size],
+    [path for path in sources() if path.stat().st_size],
     ids=lambda path: str(path.relative_to(ROOT)),
 )
 def test_each_module_has_a_docstring(path):
@@ -131,7 +126,7 @@ def test_no_file_is_replaced_by_hand():
     """Use ``runtime/system/durable.py``: it is easy to forget one of the two syncs."""
     found = {
         (path.name, ast.unparse(node.func))
-        for path in sources(*FOLDERS)
+        for path in sources()
         if re.search(r"\.(replace|renames?|move)\(", text := path.read_text())
         for node in ast.walk(ast.parse(text))
         if isinstance(node, ast.Call) and replaces_a_file(node)
@@ -145,7 +140,7 @@ def test_no_file_is_replaced_by_hand():
 
 
 def test_no_error_is_taken_for_a_missing_file():
-    """Use ``runtime/system/paths.py``, or ``on_server/paths.py``: the methods of Path hide errors."""
+    """Use ``system/paths.py``, or ``on_server/paths.py``: the methods of Path hide errors."""
     found = [
         f"{path.relative_to(ROOT)}: {call}"
         for path in sources(*FOLDERS, "deploy/install/repair")
@@ -234,7 +229,7 @@ from {module} import {function}
 
 
 def test_the_distribution_ships_each_of_our_packages():
-    assert all((path.parent / "__init__.py").exists() for path in sources(*FOLDERS))
+    assert all((path.parent / "__init__.py").exists() for path in sources())
 
 
 def test_each_dependency_has_its_line_of_reasons():

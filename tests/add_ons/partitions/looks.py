@@ -1,4 +1,4 @@
-"""Look at the stacks of threads whose garbage has finalizers: python -m tests.add_ons.partitions.looks N.
+"""Look at the stacks of threads whose garbage has finalizers. Run this module with a number.
 
 Closing a SQLite connection lets other threads run. That must not crash or deadlock a look during
 which the collector finds such a connection.

@@ -14,7 +14,7 @@ from trex_paxos.cli.keyfiles.formats import FileFaultError
 from trex_paxos.core.metadata.commands import text_or_bytes
 from trex_paxos.runtime.system.files import text_of
 
-EXPORTS = Path(__file__).parents[1] / "exports"
+EXPORTS = Path(__file__).parent / "exports"
 """What ``etcdctl get --prefix "" -w json`` wrote; its version is in the name of the file."""
 
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=20) | st.text(

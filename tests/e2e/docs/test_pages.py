@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.docs.manual import anchors, prose
+from tests.helpers import product
 from tests.helpers.readme import README
 from tests.tooling.parts import TABLE_OF_FORMATS
 
@@ -64,7 +65,7 @@ def test_no_table_cell_is_a_paragraph(page):
 
 
 def test_the_pages_that_the_product_cites_exist():
-    folders = ("dashboard", "deploy", "listeners", "src", "trex_core", "voters")
+    folders = (*product.FOLDERS, "deploy")
     files = (file for each in folders for file in (ROOT / each).rglob("*"))
     kinds = {".py", ".yml", ".yaml", ".service", ".timer"}
     text = "".join(file.read_text() for file in files if file.suffix in kinds)

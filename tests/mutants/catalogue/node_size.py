@@ -5,7 +5,10 @@ from tests.mutants.tree import one
 MACHINE = "add_ons/node/core/machine.py"
 CENSUS = "core/metadata/nodes/test_node_census.py::test_"
 WOKEN = CENSUS + "a_node_at_rest_is_woken_by_what_concerns_it"
-BUILT = "add_ons/node/test_size.py::test_a_slot_is_neither_reported_nor_waited_for_until_its_ring_is_built"
+BUILT = (
+    "add_ons/node/test_size.py"
+    "::test_a_slot_is_neither_reported_nor_waited_for_until_its_ring_is_built"
+)
 
 MUTANTS = (
     one(

@@ -6,15 +6,15 @@ import ast
 from collections.abc import Iterator
 from pathlib import Path
 
-FOLDERS = ("add_ons", "trex_core", "voters", "listeners", "dashboard", "src")
+from tests.helpers import product
+
 ENVIRONMENTS = {"os.environ", "environ"}
 READERS = {"os.environ.get", "environ.get", "os.getenv", "getenv"}
 
 
 def sources(checkout: Path) -> Iterator[str]:
     """The text of each module of the product."""
-    paths = {path.resolve() for folder in FOLDERS for path in (checkout / folder).rglob("*.py")}
-    return (path.read_text() for path in sorted(paths))
+    return (path.read_text() for path in product.sources(root=checkout))
 
 
 def lines(checkout: Path) -> Iterator[str]:

@@ -1,6 +1,7 @@
 """The shipped holders of members and the leader's controller, under faults, in virtual time.
 
-The clock, the network and the processes are those of ``tests.add_ons.partitions.simulation``. The rules:
+The clock, the network and the processes are those of ``tests.add_ons.partitions.simulation``.
+The rules:
 
 - MS1. No two processes hold one id.
 - MS2. No member is marked silent or removed while its lease lives, nor removed within its grace

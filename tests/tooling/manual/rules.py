@@ -9,11 +9,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-ROOT = Path(__file__).parents[3]
-FOLDERS = (
-    "trex_core", "voters", "listeners", "dashboard", "src", "tests", "benchmarks", "docs",
-    "examples", "deploy",
-)  # fmt: skip
+from tests.helpers import product
+from tests.helpers.product import ROOT
+
+FOLDERS = (*product.FOLDERS, "tests", "benchmarks", "docs", "examples", "deploy")
 SUFFIXES = {".py", ".md", ".json"}
 
 # A pattern that begins with \b or ^ is tried at every character. These begin with a character and

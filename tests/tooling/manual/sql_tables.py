@@ -349,7 +349,7 @@ def tables(schema: Schema | None = None) -> str:
     described = {f"{_name(title)}.{column}" for title in TABLES for column in _columns(title)}
     if real != described:
         raise LookupError(
-            f"tests/tooling/manual/sql_tables.py lacks {sorted(real - described)}, and the schema lacks "
+            f"sql_tables.py lacks {sorted(real - described)}, and the schema lacks "
             f"{sorted(described - real)}"
         )
     index = [
