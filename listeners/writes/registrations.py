@@ -25,7 +25,6 @@ from trex_paxos.core.metadata.commands import Member, MemberJoin, MemberLeave, T
 from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.marks import NAMES, Cause, Marks, marks_of
 from trex_paxos.core.metadata.nodes.status import why_taken
-from trex_paxos.core.monitoring.members import OVERDUE_MS
 from trex_paxos.core.request_errors import Rejected
 from trex_paxos.listeners.http.app import Answer
 from trex_paxos.listeners.http.openapi import Operation
@@ -207,7 +206,9 @@ def health_after(report: HealthReport, marks: Marks, now_ms: int) -> Health:
     if marks.down != "stopped":
         cause = None
     elif cause is not Cause.OVERDUE:
-        cause = cause_before_pass((now_ms - marks.since_ms) / 1000 if cause is Cause.STARTING else 0)
+        cause = cause_before_pass(
+            (now_ms - marks.since_ms) / 1000 if cause is Cause.STARTING else 0
+        )
     error = _REPORTED + (report.error[:ERROR_LENGTH_MAX] or "failing")
     new = Health("stopped", cause.value + error, cause) if cause else Health("failing", error)
     is_first_report = not old.error.removeprefix(Cause.OVERDUE.value).startswith(_REPORTED)
