@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -26,7 +26,6 @@ WRITING_MODULE: Final = "trex_paxos.listeners.writes"
 for health needs neither.
 """
 LOG: Final = logging.getLogger("trex.listener")
-_Setup = TypeVar("_Setup", bound=msgspec.Struct)
 
 
 class HttpSetup(msgspec.Struct, frozen=True):
@@ -80,6 +79,6 @@ def encode_setup(setup: msgspec.Struct) -> str:
     return msgspec.json.encode(setup, enc_hook=str).decode()
 
 
-def decode_setup(text: str, struct: type[_Setup]) -> _Setup:
+def decode_setup[Setup: msgspec.Struct](text: str, struct: type[Setup]) -> Setup:
     """The inverse of :func:`encode_setup`."""
     return msgspec.json.decode(text, type=struct, dec_hook=lambda kind, value: kind(value))

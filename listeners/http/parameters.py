@@ -8,7 +8,7 @@ error.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Any, Final, Literal, TypeVar
+from typing import Annotated, Any, Final, Literal
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 import msgspec
@@ -35,7 +35,6 @@ _UNITS_S: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "": 1.0}
 
 Slot = Annotated[int, Meta(ge=0, le=SLOT_MAX)]
 RingName = Annotated[str, Meta(description="The name of the ring.", min_length=1)]
-_Q = TypeVar("_Q", bound=msgspec.Struct)
 
 
 class Level(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -210,7 +209,7 @@ class Select(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ] = None
 
 
-def asked(request: Request, question: type[_Q]) -> _Q:
+def asked[Q: msgspec.Struct](request: Request, question: type[Q]) -> Q:
     """The path and query parameters of ``request``, as a struct of the type ``question``. Raises
     :class:`RefusedError` (400) if a parameter is invalid or given twice."""
     try:
@@ -234,7 +233,7 @@ def asked(request: Request, question: type[_Q]) -> _Q:
     return converted(given, question)
 
 
-def converted(given: Mapping[str, str], question: type[_Q]) -> _Q:
+def converted[Q: msgspec.Struct](given: Mapping[str, str], question: type[Q]) -> Q:
     """Convert parameters from strings to a struct of the type ``question``. Raises
     :class:`RefusedError` (400) if they do not fit that type."""
     try:
@@ -246,7 +245,7 @@ def converted(given: Mapping[str, str], question: type[_Q]) -> _Q:
         raise RefusedError(400, "invalid", why) from error
 
 
-def json_of(body: bytes, kind: type[_Q]) -> _Q:
+def json_of[Q: msgspec.Struct](body: bytes, kind: type[Q]) -> Q:
     """Decode a JSON body. An empty body counts as ``{}``. Raises :class:`RefusedError` (400) if the
     body is no valid ``kind``."""
     try:

@@ -6,7 +6,7 @@ The OpenAPI document is generated from these types.
 from __future__ import annotations
 
 import re
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec import Meta
@@ -23,7 +23,6 @@ REQUEST_S: Final = 7
 """How long a write waits for the voters by default, in seconds, as at the etcd endpoint."""
 _TAG: Final = r'((W/)?"[!#-+.-~-]*"|[0-9]+)'
 _SLOT: Final = re.compile(f'(?:W/)?"?{SLOT_IN_TAG}"?')
-_T = TypeVar("_T", bound=msgspec.Struct)
 
 LeaseId = Annotated[int, Meta(ge=1, le=SLOT_MAX, description="The id of the lease.")]
 OnLease = Annotated[Slot, Meta(description="Remove the entry when this lease ends; 0: never.")]
@@ -270,7 +269,7 @@ class CallFailure(Failure, frozen=True, omit_defaults=True):
     group: str = ""
 
 
-def headers_of(request: Request, kind: type[_T]) -> _T:
+def headers_of[T: msgspec.Struct](request: Request, kind: type[T]) -> T:
     """The conditions and the Idempotency-Key in the headers of ``request``, as a ``kind``. Raises
     :class:`RefusedError` for a malformed header. So does a condition that ``kind`` lacks, because
     ignoring the condition would write what the caller wanted to prevent."""

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import UnionType
-from typing import Any, Final, TypeVar, get_args, get_origin
+from typing import Any, Final, get_args, get_origin
 
 import msgspec
 
@@ -38,7 +38,6 @@ from trex_paxos.core.stream.roster import NAME_BYTES_MAX
 from trex_paxos.runtime.system.files import how_to_read, read_regular, text_of
 from trex_paxos.runtime.system.paths import is_dir
 
-_Table = TypeVar("_Table", bound=msgspec.Struct)
 _FORMS: Final[dict[object, str]] = {
     str: "a quoted string",
     int: "a whole number",
@@ -188,7 +187,7 @@ def _local_address(address: str, folder: Path) -> str:
     return address
 
 
-def _table(kind: type[_Table], given: dict[str, Any]) -> _Table:
+def _table[Table: msgspec.Struct](kind: type[Table], given: dict[str, Any]) -> Table:
     fields = {each.name: each for each in msgspec.structs.fields(kind)}
     values = {}
     for key, value in given.items():

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, NoReturn, ParamSpec, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, NoReturn, TypeAlias
 
 import typer
 
@@ -35,7 +35,6 @@ SOCKET: Final = "sql.sock"
 DEADLINE: Final = 5.0
 STANDARD_INPUT: Final = "-"
 
-P = ParamSpec("P")
 Rows: TypeAlias = list[dict[str, object]]
 
 Key = Annotated[str, typer.Argument(metavar="KEY")]
@@ -168,7 +167,7 @@ def reader_may_leave() -> Iterator[None]:
         drop_output()
 
 
-def reports_errors(function: Callable[P, None]) -> Callable[P, None]:
+def reports_errors[**P](function: Callable[P, None]) -> Callable[P, None]:
     """Decorate a command so that an expected error becomes a one-line message and an exit code."""
 
     @functools.wraps(function)

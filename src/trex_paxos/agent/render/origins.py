@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial, wraps
 from types import BuiltinMethodType, MethodType
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias
 
 from jinja2 import Template, Undefined, UndefinedError, nodes
 from jinja2.runtime import Context
@@ -83,10 +83,7 @@ class Absent(Traced, Undefined):
     __repr__ = __str__
 
 
-T = TypeVar("T", bound=Traced)
-
-
-def with_origin(value: T, origin: Origin) -> T:
+def with_origin[T: Traced](value: T, origin: Origin) -> T:
     """Give the new ``value`` its ``origin``."""
     value._origin = origin
     return value

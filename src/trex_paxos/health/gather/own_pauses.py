@@ -13,7 +13,7 @@ import asyncio
 import selectors
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import anyio
 from msgspec.structs import replace
@@ -23,8 +23,6 @@ from trex_paxos.health.evidence.heard import PAUSE_SHARE, PAUSED_MS, counted_ms
 
 STEP_S: Final = 0.05
 """The longest wait, and the longest piece of work, between two readings of the clock."""
-
-_T = TypeVar("_T")
 
 
 class Stopwatch(selectors.DefaultSelector):
@@ -67,7 +65,7 @@ class _Loop(asyncio.SelectorEventLoop):
         return self.stopwatch.read()
 
 
-def run(main: Callable[[], Awaitable[_T]]) -> _T:
+def run[T](main: Callable[[], Awaitable[T]]) -> T:
     """As ``anyio.run``, on a loop whose clock leaves out the pauses of this process."""
     return anyio.run(main, backend_options={"loop_factory": _Loop})
 

@@ -23,7 +23,7 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 import anyio
 import msgspec
@@ -112,7 +112,6 @@ TIMELY_S: Final = 1.0
 
 Way: TypeAlias = Literal["multicast", "unicast"]
 _TIME_ERROR: Final = 5
-_T = TypeVar("_T")
 
 
 async def gather(
@@ -405,7 +404,7 @@ async def _ask_archive(
     return ""
 
 
-async def _apart(work: Callable[[], _T], otherwise: _T) -> _T:
+async def _apart[T](work: Callable[[], T], otherwise: T) -> T:
     """Run ``work`` in a daemon thread; return ``otherwise`` if it fails or exceeds PROBE_S. A call
     that hangs in the kernel cannot be interrupted, and must not keep the process alive."""
     with anyio.move_on_after(PROBE_S), suppress(Exception):
