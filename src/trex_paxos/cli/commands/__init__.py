@@ -4,8 +4,9 @@ Start reading at COMMANDS and GROUPS, which map each command to the name of its 
 contains a dot refers to an add-on's module, and is relative to ``trex_paxos``.
 
 A module is imported, and its command is built, only when the command is looked up. ``trex --help``
-imports all of these modules, so each module imports anything slow (asyncio, msgspec, the client)
-only inside functions.
+imports all of these modules, so each module defers anything slow (asyncio, msgspec, the client).
+Commands that end at once use ``lazy`` imports. The others import inside functions, so that they
+have loaded what they need before an upgrade replaces their files.
 """
 
 from __future__ import annotations

@@ -6,20 +6,38 @@ import time
 from contextlib import suppress
 from math import ceil
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
+lazy import shlex
 
 import typer
+lazy import anyio
+lazy from msgspec.structs import replace
 
 from trex_paxos.cli.commands.revoke import cert_revoke
 from trex_paxos.cli.commands.trust import cert_rules, cert_shut_out, cert_trust
 from trex_paxos.cli.common import USAGE, Call, end, on_cluster, say
 from trex_paxos.cli.read_limit import OpenPrefixes, ReadAll, check_prefixes, read_limit
-
-if TYPE_CHECKING:
-    from trex_paxos.cli.key_steps import Progress
-    from trex_paxos.core.access import Holder
-    from trex_paxos.core.cluster import ClusterConfig
-    from trex_paxos.core.credentials import Keys
+lazy from trex_paxos.admin.authority import read_authority, read_holders
+lazy from trex_paxos.cli.key_steps import Progress, check_previous_step, read_progress
+lazy from trex_paxos.client.driver.driver import Driver
+lazy from trex_paxos.core.access import ROLES, Grant, Holder, issue_command, voter_of
+lazy from trex_paxos.core.access.grants import DamagedListError
+lazy from trex_paxos.core.addresses import with_port
+lazy from trex_paxos.core.cluster import ClusterConfig, ConfigError
+lazy from trex_paxos.core.credentials import (
+    AUTHORITY_FILE,
+    CERTIFICATE_FILE,
+    FOLDER,
+    PRIVATE_FILE,
+    Keys,
+)
+lazy from trex_paxos.core.monitoring.certificates import is_due, lifetime_days
+lazy from trex_paxos.core.request_errors import TrexError, Unauthorized, Unavailable
+lazy from trex_paxos.health.fmt import plural
+lazy from trex_paxos.health.gather.revoked import read_revoked
+lazy from trex_paxos.health.judge.signing_keys import how_to_record_key
+lazy from trex_paxos.runtime.identity.credentials import date
+lazy from trex_paxos.runtime.net.resolver import until_known
 
 cert_app = typer.Typer(
     help="Issue, renew, inspect and revoke TLS certificates.", no_args_is_help=True
@@ -146,15 +164,6 @@ def cert_issue(
     A command that needs a complete view of the data, such as `trex config apply --prune`, fails
     unless the client can read every key that the command depends on.
     """
-    import shlex
-
-    from msgspec.structs import replace
-
-    from trex_paxos.admin.authority import read_authority
-    from trex_paxos.core.access import ROLES, Grant, issue_command, voter_of
-    from trex_paxos.core.cluster import ConfigError
-    from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, FOLDER, PRIVATE_FILE
-
     known = next((each for each in ROLES if each == role), None)
     if known is None:
         end(USAGE, f"unknown role {role!r}. --role must be one of {', '.join(ROLES)}")
@@ -192,9 +201,6 @@ def cert_issue(
 
 
 def _new_key_steps(cluster: ClusterConfig, voter: int, folder: Path) -> str:
-    from trex_paxos.core.addresses import with_port
-    from trex_paxos.health.judge.signing_keys import how_to_record_key
-
     places = {each.id: with_port(each.host, each.client_port) for each in cluster.voters}
     is_alone = list(places) == [voter]
     steps = how_to_record_key(voter, places.get(voter, "HOST:PORT"), is_alone=is_alone)
@@ -231,11 +237,6 @@ def cert_renew(
     Then copy each folder to its machine. Running processes use the new files within seconds;
     nothing is restarted. The authority's own certificate is renewed in time, too.
     """
-    from trex_paxos.admin.authority import read_authority
-    from trex_paxos.core.credentials import FOLDER
-    from trex_paxos.core.monitoring.certificates import lifetime_days
-    from trex_paxos.health.fmt import plural
-
     if bool(names) == everybody:
         end(USAGE, "list the certificates to renew, or pass --all")
     cluster, base = call.read_cluster()
@@ -277,9 +278,6 @@ def cert_show(
 ) -> None:
     """List the certificates in the credentials folder: holder, role, and until when each is valid.
     Expired and revoked ones are marked."""
-    from trex_paxos.admin.authority import read_holders
-    from trex_paxos.core.credentials import FOLDER
-
     cluster, base = call.read_cluster()
     held = read_holders(base, cluster.cluster_id_bytes)
     revoked = _revoked(cluster, base, call.credentials_folder(base)) if held else frozenset()
@@ -295,15 +293,6 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
     """The serial numbers of the revoked certificates, from the cluster or, if that fails, from the
     certificate authority's folder. Empty if both fail. ``base`` is the folder of the cluster file,
     and ``folder`` has the user's credentials."""
-    import anyio
-
-    from trex_paxos.admin.authority import read_authority
-    from trex_paxos.client.driver.driver import Driver
-    from trex_paxos.core.access.grants import DamagedListError
-    from trex_paxos.core.cluster import ConfigError
-    from trex_paxos.core.request_errors import TrexError, Unauthorized, Unavailable
-    from trex_paxos.health.gather.revoked import read_revoked
-    from trex_paxos.runtime.net.resolver import until_known
 
     async def ask() -> frozenset[str]:
         driver = Driver(cluster, folder)
@@ -333,8 +322,6 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
 def _certificate_row(
     call: Call, folder: Path, holder: Holder, revoked: frozenset[str]
 ) -> dict[str, object]:
-    from trex_paxos.runtime.identity.credentials import date
-
     # A table shows None as "-", which people take for "nothing".
     unlimited = None if call.as_json else "all"
     may_write = holder.grant.role in ("writer", "admin", "voter")
@@ -352,9 +339,6 @@ def _certificate_row(
 
 
 def _state(holder: Holder, revoked: frozenset[str]) -> str:
-    from trex_paxos.core.monitoring.certificates import is_due
-    from trex_paxos.health.fmt import plural
-
     now_s = time.time()
     if holder.serial in revoked:
         return "revoked"
@@ -381,11 +365,6 @@ def keys_show(call: Call) -> None:
     If the cluster answers, this also lists the running voters and listeners that have not received
     the latest step of a rotation.
     """
-    import anyio
-
-    from trex_paxos.admin.authority import read_authority
-    from trex_paxos.cli.key_steps import read_progress
-
     cluster, base = call.read_cluster()
     keys = read_authority(base, cluster).keys
     rows = _key_rows(call, keys)
@@ -449,12 +428,6 @@ def keys_rotate(
     If a voter that responds and is not revoked lacks the previous step, the command changes nothing
     and exits with 1. It also works where no voter can be reached.
     """
-    import anyio
-
-    from trex_paxos.admin.authority import read_authority
-    from trex_paxos.cli.key_steps import check_previous_step
-    from trex_paxos.core.credentials import FOLDER
-
     if ring not in ("voter", "stream", "both"):
         end(USAGE, "--ring must be voter, stream or both")
     cluster, base = call.read_cluster()

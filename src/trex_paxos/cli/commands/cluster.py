@@ -8,9 +8,13 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, Literal
+from typing import Annotated, Final, Literal
 
 import typer
+lazy import anyio
+lazy from msgspec.structs import replace
+lazy from rich.console import Console
+lazy from rich.live import Live
 
 from trex_paxos.cli.common import (
     BROKEN,
@@ -29,17 +33,51 @@ from trex_paxos.cli.common import (
 )
 from trex_paxos.cli.hangup import outlast_hangup_without_terminal
 from trex_paxos.runtime.processes.replay_options import AcceptEditedCommands, AcceptNewResults
-
-if TYPE_CHECKING:
-    from trex_paxos.admin.successor import OldCluster, Witness
-    from trex_paxos.client import Client
-    from trex_paxos.client.driver.driver import Driver
-    from trex_paxos.core.cluster import ClusterConfig
-    from trex_paxos.core.machine import Machine
-    from trex_paxos.core.request_errors import Unavailable
-    from trex_paxos.core.wire.messages import Status
-    from trex_paxos.health.evidence.evidence import Evidence
-    from trex_paxos.voters.recovery.restore import Judge
+lazy from trex_paxos.admin import backup, successor
+lazy from trex_paxos.admin.authority import AUTHORITY_FOLDER
+lazy from trex_paxos.admin.cluster_init import format_voters, init_cluster
+lazy from trex_paxos.admin.successor import (
+    OldCluster,
+    Witness,
+    highest_slot,
+    init_like,
+    outside,
+    rules_in,
+    witness_of,
+)
+lazy from trex_paxos.cli import tables
+lazy from trex_paxos.client import Client
+lazy from trex_paxos.client.driver.driver import Driver
+lazy from trex_paxos.core.cluster import ClusterConfig, ConfigError
+lazy from trex_paxos.core.credentials import FOLDER
+lazy from trex_paxos.core.machine import OWN_MACHINE, SERVICE_PREFIX, Machine, TooOld
+lazy from trex_paxos.core.metadata.state import StateError
+lazy from trex_paxos.core.request_errors import TrexError, Unauthorized, Unavailable
+lazy from trex_paxos.core.seed import AFTER_SLOT_MAX, slot_of_clock
+lazy from trex_paxos.core.wire.messages import Status
+lazy from trex_paxos.health.evidence.evidence import Evidence
+lazy from trex_paxos.health.gather import own_pauses
+lazy from trex_paxos.health.gather.probes import gather
+lazy from trex_paxos.health.gather.replies import evidence_of, raise_if_untrusted
+lazy from trex_paxos.health.gather.revoked import read_revoked, revoked_voters
+lazy from trex_paxos.health.gather.ring_probe import VerdictReader
+lazy from trex_paxos.health.judge.certificates import how_to_confirm
+lazy from trex_paxos.health.show import doctor as checks
+lazy from trex_paxos.health.show import status_report
+lazy from trex_paxos.runtime.identity.cluster_file import ADMIN, reading_credentials
+lazy from trex_paxos.runtime.identity.credentials import Credentials
+lazy from trex_paxos.runtime.net.connecting import unknown_name
+lazy from trex_paxos.runtime.net.resolver import until_known
+lazy from trex_paxos.voters.config import LIFE_FILE, CommandsEditedError, ResultsDifferError
+lazy from trex_paxos.voters.recovery.restore import (
+    Judge,
+    encode_life,
+    first_life,
+    machine_name,
+    read_life,
+)
+lazy from trex_paxos.voters.recovery.user_code import machine_named
+lazy from trex_paxos.voters.storage.segments import JournalError
 
 app = typer.Typer()
 
@@ -57,9 +95,6 @@ leader_app = typer.Typer(help="Show the leader, or transfer leadership to anothe
 async def ask_statuses(driver: Driver, deadline_s: float) -> dict[int, Status | Unavailable]:
     """The status of each voter. A silent minority is not awaited for the whole deadline, which
     begins when the name server has answered."""
-    from trex_paxos.runtime.net.connecting import unknown_name
-    from trex_paxos.runtime.net.resolver import until_known
-
     enough_s = STATUS_S * max(1.0, deadline_s / DEADLINE)
     hosts = {voter.host for voter in driver.cluster.voters}
     await until_known(hosts)
@@ -201,17 +236,6 @@ def init(
     you made after the backup on a machine without that directory. If it reissues a revoked
     certificate, do not hand it out.
     """
-    import anyio
-
-    from trex_paxos.admin import successor
-    from trex_paxos.admin.authority import AUTHORITY_FOLDER
-    from trex_paxos.admin.cluster_init import format_voters, init_cluster
-    from trex_paxos.core.credentials import FOLDER
-    from trex_paxos.voters.config import LIFE_FILE
-    from trex_paxos.voters.recovery.restore import read_life
-    from trex_paxos.voters.recovery.user_code import machine_named
-    from trex_paxos.voters.storage.segments import JournalError
-
     if not name.isprintable() or not name or any(each in name for each in '"\\'):
         end(USAGE, "--name must have printable characters only, and no quotes or backslashes")
     if after_slot and not seed:
@@ -301,8 +325,6 @@ def _init_like(
     tell the old cluster's voters and revoked certificates. ``life`` encodes the initial data (None:
     the cluster is empty). ``format_`` says that the caller will format the voters: the command then
     exits if the old cluster keeps data outside ``directory``."""
-    from trex_paxos.admin.successor import init_like, outside
-
     if format_ and (places := outside(directory, old.config)):
         end(
             REFUSED,
@@ -325,15 +347,6 @@ def _init_like(
 async def _ask_old(old: OldCluster) -> list[Witness]:
     """Ask the old cluster for its voters, revoked certificates and highest slot. Returns [] if no
     voter answers."""
-    from trex_paxos.admin.successor import Witness
-    from trex_paxos.client.driver.driver import Driver
-    from trex_paxos.core.cluster import ConfigError
-    from trex_paxos.core.credentials import FOLDER
-    from trex_paxos.core.request_errors import TrexError, Unavailable
-    from trex_paxos.health.gather.revoked import read_revoked
-    from trex_paxos.runtime.identity.cluster_file import ADMIN
-    from trex_paxos.runtime.net.resolver import until_known
-
     folder, revoked = old.base / FOLDER / ADMIN, None
     try:
         driver = Driver(old.config, folder)
@@ -353,8 +366,6 @@ def _start_step(path: Path, machine: str, service: str | None) -> str:
     """The instruction for starting voter N of a cluster whose state machine is ``machine``.
     ``path`` is the cluster file, and ``service`` the MODULE:CLASS of the user's service, if known.
     """
-    from trex_paxos.core.machine import OWN_MACHINE, SERVICE_PREFIX
-
     if machine == OWN_MACHINE:
         return f"start your program, which calls open_voter({str(path)!r}, N, machine=...)"
     run = f"trex-voter run --config {path} --id N"
@@ -382,15 +393,6 @@ def _seed_encoder(
     slot that the files of ``old`` or its ``running`` voters show.
     Exits if the data cannot be restored.
     """
-    from trex_paxos.admin import backup
-    from trex_paxos.admin.successor import highest_slot, rules_in, witness_of
-    from trex_paxos.core.machine import TooOld
-    from trex_paxos.core.metadata.state import StateError
-    from trex_paxos.core.seed import AFTER_SLOT_MAX, slot_of_clock
-    from trex_paxos.health.judge.certificates import how_to_confirm
-    from trex_paxos.voters.config import CommandsEditedError, ResultsDifferError
-    from trex_paxos.voters.recovery.restore import encode_life, first_life, machine_name
-
     if after_slot > AFTER_SLOT_MAX:
         end(USAGE, f"--after-slot is too high. The limit is {AFTER_SLOT_MAX}")
     merged = backup.read_seeds(files).after(after_slot).after(slot_of_clock(time.time()))
@@ -505,20 +507,6 @@ def status(
 
 def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
     """Show the status of one cluster. ``watch`` is the interval and the number of updates."""
-    import anyio
-    from msgspec.structs import replace
-
-    from trex_paxos.cli import tables
-    from trex_paxos.client.driver.driver import Driver
-    from trex_paxos.core.request_errors import Unavailable
-    from trex_paxos.health.gather import own_pauses
-    from trex_paxos.health.gather.replies import evidence_of, raise_if_untrusted
-    from trex_paxos.health.gather.revoked import revoked_voters
-    from trex_paxos.health.gather.ring_probe import VerdictReader
-    from trex_paxos.health.show import status_report
-    from trex_paxos.runtime.identity.cluster_file import reading_credentials
-    from trex_paxos.runtime.identity.credentials import Credentials
-
     cluster, base = call.read_cluster()
     folder = reading_credentials(base, call.credentials)
     driver = Driver(cluster, folder)
@@ -589,8 +577,6 @@ async def _watch_status(
     count: int,
     as_json: bool,
 ) -> None:
-    import anyio
-
     updates = 0
     if as_json:
         while count == 0 or updates < count:
@@ -600,11 +586,6 @@ async def _watch_status(
             if updates != count:
                 await anyio.sleep(interval_s)
         return
-    from rich.console import Console
-    from rich.live import Live
-
-    from trex_paxos.cli import tables
-
     console = Console(markup=False, highlight=False)
     with Live(console=console, auto_refresh=False) as live:
         while count == 0 or updates < count:
@@ -658,16 +639,6 @@ def doctor(
 
 
 def _doctor(call: Call, directory: Path | None, seconds: float) -> None:
-    import anyio
-
-    from trex_paxos.client.driver.driver import Driver
-    from trex_paxos.core.cluster import ConfigError
-    from trex_paxos.core.request_errors import Unauthorized
-    from trex_paxos.health.gather import own_pauses
-    from trex_paxos.health.gather.probes import gather
-    from trex_paxos.health.show import doctor as checks
-    from trex_paxos.runtime.identity.cluster_file import reading_credentials
-
     try:
         cluster, base = call.read_cluster()
     except ConfigError as error:

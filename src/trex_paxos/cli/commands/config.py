@@ -26,10 +26,11 @@ from trex_paxos.cli.common import (
     say,
     say_read_limit,
 )
-
-if TYPE_CHECKING:
-    from trex_paxos.client import Client
-    from trex_paxos.core.metadata.commands import ConfigEntry
+lazy from trex_paxos.cli.edits import carry_out, refusals
+lazy from trex_paxos.cli.keyfiles import bulk, consul_etcd, formats
+lazy from trex_paxos.client import Client
+lazy from trex_paxos.core.metadata.commands import ConfigEntry, text_bytes, text_or_bytes
+lazy from trex_paxos.health.fmt import entry_row, plural, visible
 
 SHOWN_CHARS_MAX: Final = 1000
 """After a write, the table shows only the size of a value with more characters than this."""
@@ -127,9 +128,6 @@ def _show_written(
     call: Call, key: str, value: str | bytes | None, slot: int, *, is_argument: bool
 ) -> None:
     """Show the result of a write. A value that was not an argument is shown only by its size."""
-    from trex_paxos.core.metadata.commands import text_bytes
-    from trex_paxos.health.fmt import plural
-
     shown: dict[str, object]
     if value is None or (is_argument and (call.as_json or len(value) <= SHOWN_CHARS_MAX)):
         shown = {"value": value}
@@ -141,8 +139,6 @@ def _show_written(
 
 
 def _show(call: Call, entries: Iterable[ConfigEntry], empty: str = "") -> None:
-    from trex_paxos.health.fmt import entry_row
-
     call.show([entry_row(entry, call.as_json) for entry in entries], empty)
 
 
@@ -175,8 +171,6 @@ async def config_get(
 
 
 def _escaped(value: bytes) -> bytes:
-    from trex_paxos.health.fmt import visible
-
     return "\t".join(map(visible, value.decode(errors="backslashreplace").split("\t"))).encode()
 
 
@@ -320,9 +314,6 @@ def config_export(
     and versions are not exported, and neither are the owners, workers and assignments of partition
     groups.
     """
-    from trex_paxos.cli.keyfiles import bulk, formats
-    from trex_paxos.core.metadata.commands import text_or_bytes
-
     _check_format(format_, formats.FORMATS)
 
     async def work(client: Client) -> None:
@@ -403,9 +394,6 @@ def config_apply(
 
     TOML integers are stored in decimal. To keep a value such as 0o644 as written, put it in quotes.
     """
-    from trex_paxos.cli.edits import carry_out, refusals
-    from trex_paxos.cli.keyfiles import formats
-
     if format_ is not None:
         _check_format(format_, formats.READ_FORMATS)
     _not_empty(prefix)
@@ -523,9 +511,6 @@ def config_import(
 
 
 def _import_file(call: Call, file: Path, format_: str, *, skip_binary: bool, dry_run: bool) -> None:
-    from trex_paxos.cli.edits import carry_out, refusals
-    from trex_paxos.cli.keyfiles import consul_etcd, formats
-
     _check_format(format_, consul_etcd.FORMATS)
     with refusals(USAGE if dry_run else REFUSED):
         name, text = formats.read_text(file)

@@ -12,6 +12,9 @@ import typer
 import trex_paxos
 from trex_paxos.cli.common import BROKEN, end, reports_errors
 from trex_paxos.runtime.system.paths import is_dir
+lazy from trex_paxos.health.fmt import visible
+lazy from trex_paxos.runtime.system.durable import make_folder, write_whole
+lazy from trex_paxos.runtime.system.files import reason_of
 
 app = typer.Typer()
 
@@ -36,10 +39,6 @@ MODES: Final = {
 def deploy_files(directory: Annotated[Path, typer.Argument(metavar="DIR")]) -> None:
     """Write systemd units, scripts, Prometheus alerts and a Grafana dashboard to a
     directory. Files with the same names are replaced. docs/install.md uses them."""
-    from trex_paxos.health.fmt import visible
-    from trex_paxos.runtime.system.durable import make_folder, write_whole
-    from trex_paxos.runtime.system.files import reason_of
-
     package = Path(trex_paxos.__file__).parent
     source = package / "deploy"
     if not is_dir(source):  # an editable install

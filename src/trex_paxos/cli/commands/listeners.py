@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import typer
 
@@ -17,10 +17,11 @@ from trex_paxos.cli.common import (
     reader_may_leave,
     say,
 )
-
-if TYPE_CHECKING:
-    from trex_paxos.client import Client
-    from trex_paxos.health.gather.listener_survey import Survey
+lazy from trex_paxos.client import Client
+lazy from trex_paxos.client.driver.driver import newest_slot
+lazy from trex_paxos.core.stream.census import Doubt
+lazy from trex_paxos.health.gather.listener_survey import Survey
+lazy from trex_paxos.health.show import listener_report
 
 app = typer.Typer()
 
@@ -74,9 +75,6 @@ def listeners(
 
 
 async def _list(client: Client, call: Call) -> None:
-    from trex_paxos.core.stream.census import Doubt
-    from trex_paxos.health.gather.listener_survey import Survey
-
     survey = Survey(client.driver)
     await survey.look()
     _show(survey, call, slot=None)
@@ -85,9 +83,6 @@ async def _list(client: Client, call: Call) -> None:
 
 
 async def _wait(client: Client, call: Call, slot: int | None, wait_s: float) -> None:
-    from trex_paxos.client.driver.driver import newest_slot
-    from trex_paxos.health.gather.listener_survey import Survey
-
     survey = Survey(client.driver)
     if slot is None:
         slot = await newest_slot(client.driver)
@@ -101,8 +96,6 @@ async def _wait(client: Client, call: Call, slot: int | None, wait_s: float) -> 
 
 
 def _show(survey: Survey, call: Call, slot: int | None) -> None:
-    from trex_paxos.health.show import listener_report
-
     rows = listener_report.rows(survey, slot, as_json=call.as_json)
     if rows or call.as_json:
         with reader_may_leave():

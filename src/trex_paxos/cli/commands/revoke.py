@@ -5,22 +5,35 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, NoReturn
+from typing import Annotated, Final, NamedTuple, NoReturn
+lazy from pathlib import Path
 
 import typer
+lazy import anyio
 
 from trex_paxos.cli.common import NO_QUORUM, REFUSED, Call, end, on_cluster, say
 from trex_paxos.runtime.system.paths import is_dir
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from trex_paxos.client import Client
-    from trex_paxos.client.driver.driver import Driver
-    from trex_paxos.core.cluster import ClusterConfig
-    from trex_paxos.core.request_errors import TrexError, Unavailable
-    from trex_paxos.core.wire.messages import Status
-    from trex_paxos.runtime.identity.credentials import Credentials
+lazy from trex_paxos.admin.authority import (
+    AUTHORITY_FOLDER,
+    ISSUED_FOLDER,
+    read_authority,
+    serials_known,
+    serials_of,
+)
+lazy from trex_paxos.cli.commands.cluster import ask_statuses
+lazy from trex_paxos.client import Client
+lazy from trex_paxos.client.driver.driver import Driver
+lazy from trex_paxos.client.machines import has_own_machine
+lazy from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_text, voter_name
+lazy from trex_paxos.core.access.pruning import LIST_BYTES_MAX, may_leave
+lazy from trex_paxos.core.cluster import ClusterConfig, ConfigError
+lazy from trex_paxos.core.credentials import FOLDER
+lazy from trex_paxos.core.request_errors import Rejected, TrexError, Unauthorized, Unavailable
+lazy from trex_paxos.core.wire.messages import Status
+lazy from trex_paxos.health.evidence.majority import listed
+lazy from trex_paxos.health.gather.replies import evidence_of
+lazy from trex_paxos.health.gather.revoked import ask_lists, joined, revoked_if_known, serials_shown
+lazy from trex_paxos.runtime.identity.credentials import Credentials
 
 RETRY_S: Final = 0.1
 """Seconds between two attempts of `trex cert revoke` to reach a voter."""
@@ -66,18 +79,6 @@ def cert_revoke(
     With a `Machine` of your own, each voter must confirm. If some do not, the command lists them.
     It then exits with 4 if one of them is unreachable, and otherwise with 1.
     """
-    import anyio
-
-    from trex_paxos.admin.authority import (
-        AUTHORITY_FOLDER,
-        ISSUED_FOLDER,
-        serials_known,
-        serials_of,
-    )
-    from trex_paxos.client.driver.driver import Driver
-    from trex_paxos.client.machines import has_own_machine
-    from trex_paxos.core.credentials import FOLDER
-
     cluster, base = call.read_cluster()
     serials = frozenset(serials_of(base, who, cluster.cluster_id_bytes))
     if not serials:
@@ -134,11 +135,6 @@ async def _check_majority(
 ) -> None:
     """Exit if a majority works, but would not after revoking ``serials``, which the user named as
     ``who``. With ``force``, only say how to end the outage."""
-    from trex_paxos.core.access import voter_name
-    from trex_paxos.health.evidence.majority import listed
-    from trex_paxos.health.gather.replies import evidence_of
-    from trex_paxos.health.gather.revoked import revoked_if_known, serials_shown
-
     if who not in map(voter_name, found) and who.lower().lstrip("0") not in serials:
         return  # the name of a client or listener
     judged = evidence_of(cluster, found).health
@@ -181,8 +177,6 @@ class _Result(NamedTuple):
 
 def _clocks_s(cluster: ClusterConfig, found: Mapping[int, Status | Unavailable]) -> list[int]:
     """The wall clocks of this machine and of each voter; 0 for a voter that has not answered."""
-    from trex_paxos.core.wire.messages import Status
-
     statuses = (found.get(voter) for voter in cluster.voter_ids)
     of_voters = [each.time_ms // 1000 if isinstance(each, Status) else 0 for each in statuses]
     return [int(time.time()), *of_voters]
@@ -191,10 +185,6 @@ def _clocks_s(cluster: ClusterConfig, found: Mapping[int, Status | Unavailable])
 def _expired(base: Path, cluster: ClusterConfig, clocks_s: list[int]) -> frozenset[str]:
     """The revoked serials that the list no longer needs. A fault of the authority's folder must not
     hold up a revocation, so it gives none. Saving the revocation reports the fault afterwards."""
-    from trex_paxos.admin.authority import read_authority
-    from trex_paxos.core.access.pruning import may_leave
-    from trex_paxos.core.cluster import ConfigError
-
     try:
         return may_leave(read_authority(base, cluster).revoked_until(), clocks_s)
     except ConfigError, OSError:
@@ -202,9 +192,6 @@ def _expired(base: Path, cluster: ClusterConfig, clocks_s: list[int]) -> frozens
 
 
 def _save(base: Path, cluster: ClusterConfig, listed: frozenset[str], now_s: int) -> None:
-    from trex_paxos.admin.authority import read_authority
-    from trex_paxos.core.cluster import ConfigError
-
     try:
         read_authority(base, cluster).save_revoked(listed, now_s)
     except ConfigError, OSError:
@@ -228,12 +215,6 @@ def _revoke_in_key(call: Call, serials: frozenset[str], expired: frozenset[str])
 
 async def _write_list(client: Client, serials: frozenset[str], expired: frozenset[str]) -> _Result:
     """Add ``serials`` to the key of the list, and take ``expired`` off."""
-    import anyio
-
-    from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_text
-    from trex_paxos.core.access.pruning import LIST_BYTES_MAX
-    from trex_paxos.core.request_errors import Rejected, TrexError
-
     for attempt in range(WRITES_MAX):
         held = await client.get(REVOKED_KEY)
         before, slot = revoked_in(held), held.slot if held is not None else 0
@@ -267,12 +248,6 @@ def _revoke_in_files(
     expired: frozenset[str],
 ) -> _Result:
     """Revoke at the voters of a ``Machine`` of the user's, which keep the list in files."""
-    import anyio
-
-    from trex_paxos.core.request_errors import Unavailable
-    from trex_paxos.health.gather.revoked import ask_lists, joined
-    from trex_paxos.runtime.identity.credentials import Credentials
-
     folder = call.credentials_folder(call.read_cluster()[1])
     credentials = Credentials(folder, cluster.cluster_id_bytes)
     if any(isinstance(each, Unavailable) for each in found.values()):
@@ -287,11 +262,6 @@ def _revoke_in_files(
 async def _find_voters(driver: Driver, deadline_s: float) -> dict[int, Status | Unavailable]:
     """The status of each voter, once any of them answers. Raises ``Unavailable`` if none has
     answered by the deadline."""
-    import anyio
-
-    from trex_paxos.cli.commands.cluster import ask_statuses
-    from trex_paxos.core.request_errors import Unavailable
-
     ends_s = anyio.current_time() + deadline_s
     while True:
         found = await ask_statuses(driver, deadline_s)
@@ -312,11 +282,6 @@ async def _revoke_at_each(
     """Ask each voter to revoke the certificates ``serials`` and to take ``expired`` off its list.
     Retry until the voter answers or the deadline passes.
     """
-    import anyio
-
-    from trex_paxos.core.request_errors import Unauthorized, Unavailable
-    from trex_paxos.health.gather.revoked import ask_lists, joined
-
     missing: dict[int, TrexError] = {}
     revoked: frozenset[str] = frozenset()
     own = credentials.holder
@@ -345,8 +310,6 @@ async def _revoke_at_each(
 
 
 def _end_unconfirmed(missing: Mapping[int, TrexError], voters: int) -> NoReturn:
-    from trex_paxos.core.request_errors import Rejected, Unavailable
-
     for voter, error in sorted(missing.items()):
         why = error.detail if isinstance(error, Rejected) else error
         say(f"Voter {voter} has not confirmed: {why}")

@@ -7,9 +7,10 @@ import sys
 from collections.abc import Callable
 from contextlib import redirect_stdout
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
+lazy import msgspec
 
 from trex_paxos.cli.common import (
     BROKEN,
@@ -23,9 +24,14 @@ from trex_paxos.cli.common import (
     reports_errors,
     show,
 )
-
-if TYPE_CHECKING:
-    from trex_paxos.client import Client
+lazy from trex_paxos.admin import backup
+lazy from trex_paxos.client import Client
+lazy from trex_paxos.core.snapshot import SnapshotError
+lazy from trex_paxos.runtime.identity.credentials import Credentials
+lazy from trex_paxos.runtime.system import files
+lazy from trex_paxos.runtime.system.durable import write_whole
+lazy from trex_paxos.runtime.system.files import input_name
+lazy from trex_paxos.voters.recovery.seed_file import read_seed_file
 
 snapshot_app = typer.Typer(help="Take a snapshot, save it as a backup, or verify a backup.")
 
@@ -98,14 +104,6 @@ def save(
 def _save(
     call: Call, file: Path, voter: int, stored: str | None = None, directory: Path | None = None
 ) -> None:
-    import msgspec
-
-    from trex_paxos.admin import backup
-    from trex_paxos.core.snapshot import SnapshotError
-    from trex_paxos.runtime.identity.credentials import Credentials
-    from trex_paxos.runtime.system import files
-    from trex_paxos.runtime.system.durable import write_whole
-
     cluster, base = call.read_cluster()
     name, data = files.output_name(file), b""
 
@@ -139,13 +137,6 @@ def verify(file: File, as_json: Json = False) -> None:
 
     Exit code 3: the file is damaged, or is not a snapshot.
     """
-    import msgspec
-
-    from trex_paxos.admin import backup
-    from trex_paxos.core.snapshot import SnapshotError
-    from trex_paxos.runtime.system.files import input_name
-    from trex_paxos.voters.recovery.seed_file import read_seed_file
-
     try:
         found = backup.contents(file, read_seed_file(file))
     except OSError as error:

@@ -6,7 +6,7 @@ import os
 import signal
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, Literal
+from typing import Annotated, Final, Literal
 
 import typer
 
@@ -24,10 +24,17 @@ from trex_paxos.cli.common import (
     listener_sockets,
     on_cluster,
 )
-
-if TYPE_CHECKING:
-    from trex_paxos.core.cluster import JournalConfig
-    from trex_paxos.listeners.sql.unix_socket import PauseRequest
+lazy from trex_paxos.cli import tables
+lazy from trex_paxos.cli.edits import progress_bar
+lazy from trex_paxos.core.cluster import ConfigError, JournalConfig
+lazy from trex_paxos.core.stream.freshness import STALE_MS
+lazy from trex_paxos.health.fmt import age
+lazy from trex_paxos.listeners.replica import STORE_FILE
+lazy from trex_paxos.listeners.sql.queries import SqlDeadlineError, SqlError
+lazy from trex_paxos.listeners.sql.unix_socket import PauseRequest, Request, reply_from
+lazy from trex_paxos.listeners.store.file import StoreError
+lazy from trex_paxos.listeners.store.saving import save_store
+lazy from trex_paxos.runtime.identity.cluster_file import read_cluster
 
 app = typer.Typer()
 
@@ -81,10 +88,6 @@ def sql(
     config_at(slot), ring_members_at(slot), diff(a, b); the slot of a time: slot_at(time). For nodes
     of a data store: ring_nodes, ring_health, ring_zone_loss, ring_plans. For workers: partitions.
     """
-    from trex_paxos.cli import tables
-    from trex_paxos.listeners.sql.queries import SqlDeadlineError, SqlError
-    from trex_paxos.listeners.sql.unix_socket import PauseRequest, Request, reply_from
-
     if (query is None) == (save is None):
         end(USAGE, "pass either one SELECT, or --save FILE")
     path = listener_socket(call, listener, directory or _folder_of_unit(call, listener))
@@ -113,12 +116,6 @@ def sql(
 
 
 def _save(call: Call, socket: Path, target: Path, request: PauseRequest) -> None:
-    from trex_paxos.cli import tables
-    from trex_paxos.cli.edits import progress_bar
-    from trex_paxos.listeners.replica import STORE_FILE
-    from trex_paxos.listeners.store.file import StoreError
-    from trex_paxos.listeners.store.saving import save_store
-
     store, progress = socket.with_name(STORE_FILE), partial(progress_bar, what="copying")
     # These signals must remove the partial copy too. Under nohup, a hang-up stays ignored.
     before = {
@@ -140,9 +137,6 @@ def _save(call: Call, socket: Path, target: Path, request: PauseRequest) -> None
 def _journal_of(call: Call, socket: Path) -> JournalConfig:
     """The voters' settings, by the cluster file of the listener at ``socket``. ``--dir`` needs no
     cluster file, and the defaults hold then."""
-    from trex_paxos.core.cluster import ConfigError, JournalConfig
-    from trex_paxos.runtime.identity.cluster_file import read_cluster
-
     try:
         is_of_unit = socket.parent.parent == UNIT_DATA
         return read_cluster(UNIT_CONFIG if is_of_unit else call.config)[0].journal
@@ -152,9 +146,6 @@ def _journal_of(call: Call, socket: Path) -> JournalConfig:
 
 def _how_old(lag: int, age_ms: int | None) -> str:
     """The lag of the rows, or their age: a listener that is cut off does not know its lag."""
-    from trex_paxos.core.stream.freshness import STALE_MS
-    from trex_paxos.health.fmt import age
-
     if age_ms is None or 0 <= age_ms < STALE_MS:
         return f"{lag} behind"
     how_old = "of unknown age" if age_ms < 0 else f"{age(age_ms)} old"
@@ -169,8 +160,6 @@ def _folder_of_unit(call: Call, name: str | None) -> Path | None:
     cluster or listener. Otherwise exits if ``name`` is unknown, or if there is no name and not
     exactly one listener runs.
     """
-    from trex_paxos.runtime.identity.cluster_file import read_cluster
-
     folders = {
         folder.name.removeprefix(UNIT_PREFIX): folder
         for folder in sorted(UNIT_DATA.glob(f"{UNIT_PREFIX}*"))

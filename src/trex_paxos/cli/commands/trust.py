@@ -11,18 +11,53 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import typer
+lazy import anyio
+lazy from msgspec.structs import replace
 
 from trex_paxos.cli.common import REFUSED, USAGE, Call, Rows, end, on_cluster, say
 from trex_paxos.cli.read_limit import ReadAll, check_prefixes, read_limit
-
-if TYPE_CHECKING:
-    from trex_paxos.client import Client
-    from trex_paxos.core.access.outside import OutsideRules, Rule
-    from trex_paxos.core.request_errors import Unavailable
-    from trex_paxos.core.wire.messages import Status
+lazy from trex_paxos.admin.lockouts import Usage, dropped_authorities
+lazy from trex_paxos.admin.trust import (
+    RULES_MAX,
+    SHUT_OUTS_MAX,
+    bundle_in,
+    may_compete,
+    name_in,
+    why_no_holder,
+)
+lazy from trex_paxos.cli.commands.cluster import ask_statuses
+lazy from trex_paxos.cli.commands.overlaps import running_listeners, warnings_after_removal
+lazy from trex_paxos.client import Client
+lazy from trex_paxos.client.driver.driver import grant_held_by
+lazy from trex_paxos.client.machines import has_own_machine
+lazy from trex_paxos.core.access.hiding import hidings, is_proven
+lazy from trex_paxos.core.access.outside import (
+    RULE_PREFIX,
+    RULE_ROLES,
+    SHUT_OUT_PREFIX,
+    OutsideRules,
+    Rule,
+    RuleKeys,
+    mark_of,
+    rule_text,
+    why_no_rule_name,
+)
+lazy from trex_paxos.core.access.outside_certificates import subject_of
+lazy from trex_paxos.core.cluster import ConfigError
+lazy from trex_paxos.core.errors import quoted
+lazy from trex_paxos.core.request_errors import Rejected, TrexError, Unavailable
+lazy from trex_paxos.core.wire.messages import Status
+lazy from trex_paxos.health.gather.trust_rules import read_left_behind, read_rules, read_shut_out
+lazy from trex_paxos.health.judge.certificates import (
+    authorities_of,
+    hiding_in_words,
+    how_to_confirm,
+    missing_roots,
+)
+lazy from trex_paxos.runtime.identity.credentials import Credentials, date
 
 WRITES_MAX: Final = 100
 """How often a command tries to write a rule. An attempt fails only if another has succeeded."""
@@ -131,13 +166,6 @@ def cert_trust(
     In --prefix, the slash after {name} is required, because a7 could otherwise write the keys of
     a70.
     """
-    from msgspec.structs import replace
-
-    from trex_paxos.admin.trust import bundle_in
-    from trex_paxos.core.access.outside import RULE_ROLES, Rule, why_no_rule_name
-    from trex_paxos.core.cluster import ConfigError
-    from trex_paxos.runtime.identity.credentials import Credentials
-
     has_rights = any(
         (match is not None, role is not None, prefix, read_prefix, read_all, follow, common_name)
     )
@@ -217,11 +245,6 @@ async def _write_rule(
     is_strict: bool,
 ) -> OutsideRules:
     """Write the rule, and return all rules after that."""
-    from trex_paxos.admin.trust import RULES_MAX
-    from trex_paxos.core.access.outside import RULE_PREFIX, OutsideRules, RuleKeys, rule_text
-    from trex_paxos.core.request_errors import Rejected, TrexError
-    from trex_paxos.health.gather.trust_rules import read_rules
-
     for _ in range(WRITES_MAX):
         rules, slots = await read_rules(client)
         text = rule_text(change(rules.rules.get(name)))
@@ -261,10 +284,6 @@ async def _dangers(
     found: dict[int, Status | Unavailable],
 ) -> list[str]:
     """The warnings about the machines that the change of the rule ``name`` may harm."""
-    from trex_paxos.admin.lockouts import Usage
-    from trex_paxos.cli.commands.overlaps import running_listeners
-    from trex_paxos.core.wire.messages import Status
-
     answered = {voter: each for voter, each in found.items() if isinstance(each, Status)}
     if silent := sorted(found.keys() - answered.keys()):
         why = (
@@ -297,10 +316,6 @@ def _warn(warnings: list[str], *, is_strict: bool) -> None:
 
 async def _voters_for_admin(call: Call, client: Client) -> dict[int, Status | Unavailable]:
     """The status of each voter. Exits unless the user is an admin of a cluster that has keys."""
-    from trex_paxos.cli.commands.cluster import ask_statuses
-    from trex_paxos.client.driver.driver import grant_held_by
-    from trex_paxos.client.machines import has_own_machine
-
     # A certificate with read prefixes would get an empty list, and no refusal.
     if (grant := grant_held_by(client.driver)).role != "admin":
         end(
@@ -320,10 +335,6 @@ def _refuse_hiding(
     before: OutsideRules, after: OutsideRules, found: dict[int, Status | Unavailable]
 ) -> None:
     """Exit if the change is known to lock out holders who are admitted now. A new rule has none."""
-    from trex_paxos.core.access.hiding import hidings, is_proven
-    from trex_paxos.core.wire.messages import Status
-    from trex_paxos.health.judge.certificates import hiding_in_words
-
     answered = [each for each in found.values() if isinstance(each, Status)]
     in_use = {issuer for each in answered for issuer in each.issuers_in_use}
     known = hidings(before, time.time())
@@ -335,17 +346,12 @@ def _refuse_hiding(
 
 
 def _hiding_warnings(rules: OutsideRules) -> list[str]:
-    from trex_paxos.core.access.hiding import hidings
-    from trex_paxos.health.judge.certificates import hiding_in_words
-
     found = map(hiding_in_words, hidings(rules, time.time()))
     return [f"Warning: {danger}. {cure}" for danger, cure in found]
 
 
 def _rule_warnings(name: str, rules: OutsideRules) -> list[str]:
     """The warnings that the ``rules`` themselves show, after a change of the rule ``name``."""
-    from trex_paxos.health.judge.certificates import missing_roots
-
     warnings = _hiding_warnings(rules)
     for lacking, danger, cure in missing_roots(rules, time.time()):
         if lacking == name:
@@ -357,16 +363,12 @@ def _rule_warnings(name: str, rules: OutsideRules) -> list[str]:
 
 def _say_next_roots(name: str, rules: OutsideRules) -> None:
     """These are no warnings, because a new root can be given only to one rule after another."""
-    from trex_paxos.health.judge.certificates import missing_roots
-
     for lacking, danger, cure in missing_roots(rules, time.time()):
         if lacking != name:
             say(f"Still to do: {danger}. {cure}")
 
 
 def _say_competitors(name: str, rules: OutsideRules) -> None:
-    from trex_paxos.admin.trust import may_compete
-
     order = list(rules.rules)
     for other, rule in rules.rules.items():
         if other != name and may_compete(rule, rules.rules[name]):
@@ -379,9 +381,6 @@ def _say_competitors(name: str, rules: OutsideRules) -> None:
 
 def _say_dropped(old: Rule, new: Rule) -> None:
     """Name the authorities that the rule ``old`` has lost. A wrong file locks the fleet out."""
-    from trex_paxos.admin.lockouts import dropped_authorities
-    from trex_paxos.core.access.outside_certificates import subject_of
-
     for subject in map(subject_of, dropped_authorities(old, new, time.time())):
         say(
             f"Warning: the rule has lost the authority {subject!r}. A machine whose certificate "
@@ -391,23 +390,10 @@ def _say_dropped(old: Rule, new: Rule) -> None:
 
 
 def _off_words(name: str) -> str:
-    from trex_paxos.health.judge.certificates import how_to_confirm
-
     return f"The rule {name!r} is off since a restore. {how_to_confirm(name)}"
 
 
 async def _remove(call: Call, client: Client, name: str, *, force: bool, is_strict: bool) -> Rows:
-    from trex_paxos.admin.trust import may_compete
-    from trex_paxos.cli.commands.overlaps import warnings_after_removal
-    from trex_paxos.core.access.outside import (
-        RULE_PREFIX,
-        OutsideRules,
-        RuleKeys,
-        mark_of,
-        rule_text,
-    )
-    from trex_paxos.health.gather.trust_rules import read_rules
-
     found = await _voters_for_admin(call, client)
     rules, slots = await read_rules(client)
     if name not in slots:
@@ -445,10 +431,6 @@ async def _remove(call: Call, client: Client, name: str, *, force: bool, is_stri
 
 async def _who_lacks(client: Client, slot: int) -> list[str]:
     """Wait briefly until all voters have applied ``slot``. Returns warnings of those that lag."""
-    import anyio
-
-    from trex_paxos.core.wire.messages import Status
-
     lacking = set(client.driver.cluster.voter_ids)
     with anyio.move_on_after(APPLIED_S):
         while True:
@@ -473,8 +455,6 @@ def _follows(rule: Rule) -> bool:
 async def cert_rules(client: Client, call: Call) -> None:
     """List the trust rules for external CAs in order of precedence, the removed rules, and the
     names that are shut out."""
-    from trex_paxos.health.gather.trust_rules import read_rules, read_shut_out
-
     await _voters_for_admin(call, client)
     rules, _ = await read_rules(client)
     rows = [_rule_row(call, name, rules) for name in (*rules.rules, *rules.removed)]
@@ -497,9 +477,6 @@ async def cert_rules(client: Client, call: Call) -> None:
 
 
 def _rule_row(call: Call, name: str, rules: OutsideRules) -> dict[str, object]:
-    from trex_paxos.health.judge.certificates import authorities_of
-    from trex_paxos.runtime.identity.credentials import date
-
     rule = rules.rules.get(name) or rules.removed[name]
     # A table shows None as "-", which people take for "nothing".
     unlimited = None if call.as_json else "all"
@@ -553,9 +530,6 @@ async def cert_shut_out(
     After a theft, disable the machine's login at the issuer, shut its name out, remove the members
     that this command lists, and replace the stream key (`trex keys rotate --ring stream`).
     """
-    from trex_paxos.admin.trust import name_in
-    from trex_paxos.core.access.outside import SHUT_OUT_PREFIX
-
     await _voters_for_admin(call, client)
     name = name_in(given)
     held = await client.get(SHUT_OUT_PREFIX + name)
@@ -578,10 +552,6 @@ async def cert_shut_out(
 async def _say_left_behind(client: Client, name: str) -> None:
     """Name the members of ``name``. Removing them is left to the admin, because a member may hold
     data, and --undo could not bring the member back."""
-    from trex_paxos.core.errors import quoted
-    from trex_paxos.core.request_errors import TrexError
-    from trex_paxos.health.gather.trust_rules import read_left_behind, read_rules
-
     try:
         rules, _ = await read_rules(client)
         left_behind = await read_left_behind(client, rules, [name])
@@ -597,10 +567,6 @@ async def _say_left_behind(client: Client, name: str) -> None:
 
 async def _shut_out(client: Client, name: str, *, force: bool) -> int:
     """Write the key that shuts out ``name``, and return the slot."""
-    from trex_paxos.admin.trust import SHUT_OUTS_MAX, why_no_holder
-    from trex_paxos.core.access.outside import SHUT_OUT_PREFIX
-    from trex_paxos.health.gather.trust_rules import read_rules, read_shut_out
-
     rules, _ = await read_rules(client)
     if why := why_no_holder(name, rules, force=force):
         end(REFUSED, f"nobody was shut out: {why}")

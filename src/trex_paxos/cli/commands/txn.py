@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
+lazy from msgspec.structs import asdict
 
 from trex_paxos.cli.common import (
     REFUSED,
@@ -16,11 +17,20 @@ from trex_paxos.cli.common import (
     on_cluster,
     reader_may_leave,
 )
-
-if TYPE_CHECKING:
-    from trex_paxos.client import Client
-    from trex_paxos.client.txnfile import TxnFile
-    from trex_paxos.core.metadata.commands import ConfigPage, Member, MemberPage, TxnDone
+lazy from trex_paxos.cli.edits import refusals
+lazy from trex_paxos.cli.keyfiles.formats import FileFaultError, read_text
+lazy from trex_paxos.client import Client, Rejected
+lazy from trex_paxos.client.driver.connection_state import now_ms
+lazy from trex_paxos.client.txnfile import TXN_FILE_BYTES_MAX, FileError, TxnFile, read_txn, rows_of
+lazy from trex_paxos.core.metadata.commands import (
+    ConfigEntry,
+    ConfigPage,
+    Member,
+    MemberPage,
+    TxnDone,
+)
+lazy from trex_paxos.health.fmt import entry_row, pairs
+lazy from trex_paxos.health.judge.ring_words import status_cells
 
 app = typer.Typer()
 
@@ -39,11 +49,6 @@ def txn(
     Exit code 0: the comparison held; 1: it did not, and `else` was run; 2: nothing was
     changed, because the transaction was refused or a file cannot be used.
     """
-    from trex_paxos.cli.edits import refusals
-    from trex_paxos.cli.keyfiles.formats import FileFaultError, read_text
-    from trex_paxos.client import Rejected
-    from trex_paxos.client.txnfile import TXN_FILE_BYTES_MAX, FileError, read_txn
-
     try:
         name, text = read_text(file, TXN_FILE_BYTES_MAX)
         asked = read_txn(text, name)
@@ -74,12 +79,6 @@ def txn(
 def _rows(asked: TxnFile, done: TxnDone, *, as_json: bool) -> Iterator[dict[str, object]]:
     """A row of output for the transaction's comparison, and one for each operation that was
     done."""
-    from msgspec.structs import asdict
-
-    from trex_paxos.client.txnfile import rows_of
-    from trex_paxos.core.metadata.commands import ConfigEntry, ConfigPage, Member, MemberPage
-    from trex_paxos.health.fmt import entry_row
-
     for row, result in zip(map(asdict, rows_of(asked, done)), (done, *done.results), strict=True):
         if as_json:
             yield row
@@ -97,9 +96,6 @@ def _rows(asked: TxnFile, done: TxnDone, *, as_json: bool) -> Iterator[dict[str,
 
 def _lines(page: ConfigPage | MemberPage) -> str:
     """A page of results as the text of one table cell, with a line for each row."""
-    from trex_paxos.core.metadata.commands import ConfigPage
-    from trex_paxos.health.fmt import entry_row, pairs
-
     if isinstance(page, ConfigPage):
         fields = [entry_row(entry, as_json=False) for entry in page.entries]
     else:
@@ -110,11 +106,6 @@ def _lines(page: ConfigPage | MemberPage) -> str:
 def _fields(member: Member) -> dict[str, object]:
     """The fields of a member, for a table. For a node of a data store, the node's status replaces
     the raw field ``node``."""
-    from msgspec.structs import asdict
-
-    from trex_paxos.client.driver.connection_state import now_ms
-    from trex_paxos.health.judge.ring_words import status_cells
-
     fields = asdict(member)
     if fields.pop("node", None):
         fields |= status_cells(member, now_ms(), as_json=False)

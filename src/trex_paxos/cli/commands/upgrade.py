@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import typer
+lazy import msgspec
 
 from trex_paxos.cli.common import (
     NO_QUORUM,
@@ -16,11 +17,14 @@ from trex_paxos.cli.common import (
     on_cluster,
     output,
 )
-
-if TYPE_CHECKING:
-    from trex_paxos.client import Client
-    from trex_paxos.core.wire.messages import Levels, Status
-    from trex_paxos.health.judge.feature_levels import NodeLevels, Upgrade
+lazy from trex_paxos.client import Client, Rejected, TrexError
+lazy from trex_paxos.core.cluster import ConfigError
+lazy from trex_paxos.core.levels import LEVEL
+lazy from trex_paxos.core.machine import METADATA
+lazy from trex_paxos.core.wire.messages import Levels, Status
+lazy from trex_paxos.health.fmt import visible
+lazy from trex_paxos.health.judge import feature_levels
+lazy from trex_paxos.health.judge.feature_levels import NodeLevels, Upgrade
 
 upgrade_app = typer.Typer(
     help="Show or raise the cluster's feature level, and the level of its service if it has one."
@@ -61,9 +65,6 @@ async def judge_levels(
     cluster's feature level, and for the level of the user's service (None without a service). Exits
     if no voter answers.
     """
-    from trex_paxos.core.wire.messages import Status
-    from trex_paxos.health.judge import feature_levels
-
     found = await client.driver.statuses(call.deadline_s)
     known = [each for each in found.values() if isinstance(each, Status)]
     if not known:
@@ -80,11 +81,6 @@ async def judge_levels(
 
 
 async def _show(client: Client, call: Call) -> None:
-    import msgspec
-
-    from trex_paxos.health.fmt import visible
-    from trex_paxos.health.judge import feature_levels
-
     nodes, more, judged, service = await judge_levels(client, call)
     if call.as_json:
         name, newest = client.driver.cluster.name, service.newest if service else None
@@ -158,10 +154,6 @@ def raise_(
 
 
 async def _raise(client: Client, call: Call, level: int | None) -> None:
-    from trex_paxos.client import Rejected
-    from trex_paxos.core.levels import LEVEL
-    from trex_paxos.core.machine import METADATA
-
     before = await client.driver.find_leader(call.deadline_s)
     try:
         reached = await client.raise_level(level or 0, deadline_s=call.deadline_s)
@@ -189,9 +181,6 @@ async def _service_level(client: Client, deadline_s: float) -> int:
     """The feature level of the user's service at the voter that has just answered. Returns 0 if
     there is no service, or if that voter has failed since: the levels were raised all the same.
     """
-    from trex_paxos.client import TrexError
-    from trex_paxos.core.cluster import ConfigError
-
     try:
         return (await client.driver.status(client.driver.leader, deadline_s)).service_level
     except TrexError, ConfigError:

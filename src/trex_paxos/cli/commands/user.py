@@ -6,9 +6,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
+lazy from typing import get_args
 
 import typer
+lazy from msgspec.structs import replace
 
 from trex_paxos.cli.common import (
     REFUSED,
@@ -22,9 +24,7 @@ from trex_paxos.cli.common import (
 )
 from trex_paxos.cli.read_limit import OpenPrefixes, ReadAll, check_prefixes, read_limit
 from trex_paxos.cli.user_file import edited_users, say_who_is_locked, stored_password
-
-if TYPE_CHECKING:
-    from trex_paxos.runtime.http.users import User
+lazy from trex_paxos.runtime.http.users import User, UserRole, read_users
 
 user_app = typer.Typer(
     help="Manage the users who may call a listener's HTTP and etcd APIs.", no_args_is_help=True
@@ -94,12 +94,6 @@ def user_add(
 
     The file is made if it is missing. Listeners that read the file apply the change at once.
     """
-    from typing import get_args
-
-    from msgspec.structs import replace
-
-    from trex_paxos.runtime.http.users import User, UserRole
-
     known = next((each for each in get_args(UserRole) if each == role), None)
     if password_stdin and no_password:
         end(
@@ -150,8 +144,6 @@ def user_add(
 @reports_errors
 def user_list(file: File, as_json: Json = False) -> None:
     """List the users and their rights."""
-    from trex_paxos.runtime.http.users import read_users
-
     _show_users(read_users(file), as_json)
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import typer
+lazy import anyio
+lazy from msgspec.structs import asdict
 
 from trex_paxos.cli.commands.cluster import ask_statuses
 from trex_paxos.cli.common import (
@@ -21,13 +23,21 @@ from trex_paxos.cli.common import (
     say,
 )
 from trex_paxos.health.codes import Code
-
-if TYPE_CHECKING:
-    from trex_paxos.client import Client, Unavailable
-    from trex_paxos.client.change_voters import Copied
-    from trex_paxos.core.cluster import ClusterConfig
-    from trex_paxos.core.wire.messages import Eras, Status
-    from trex_paxos.health.evidence.majority import Health
+lazy from trex_paxos.admin.cluster_init import toml_value
+lazy from trex_paxos.client import Client, NoQuorum, OutcomeUnknown, Rejected, Unavailable
+lazy from trex_paxos.client.change_voters import Copied, address_of, change_voters
+lazy from trex_paxos.client.driver.driver import Driver
+lazy from trex_paxos.core.addresses import with_port
+lazy from trex_paxos.core.cluster import ClusterConfig
+lazy from trex_paxos.core.seed import LIFE_SLOTS
+lazy from trex_paxos.core.wire.messages import Eras, Status
+lazy from trex_paxos.health import fmt
+lazy from trex_paxos.health.evidence.known_causes import eras_of
+lazy from trex_paxos.health.evidence.majority import Health
+lazy from trex_paxos.health.fmt import age
+lazy from trex_paxos.health.gather.replies import evidence_of
+lazy from trex_paxos.health.judge.voters import coming
+lazy from trex_paxos.runtime.identity.cluster_file import reading_credentials
 
 voters_app = typer.Typer(help="List, add, replace and remove voters.")
 
@@ -59,13 +69,6 @@ def voters(
 
     Exit code 4: no voter answers.
     """
-    import anyio
-
-    from trex_paxos.client.driver.driver import Driver
-    from trex_paxos.health import fmt
-    from trex_paxos.health.gather.replies import evidence_of
-    from trex_paxos.runtime.identity.cluster_file import reading_credentials
-
     cluster, base = call.read_cluster()
     driver = Driver(cluster, reading_credentials(base, call.credentials))
     found = anyio.run(ask_statuses, driver, call.deadline_s)
@@ -151,10 +154,6 @@ def _change(call: Call, places: list[str] | list[str | None], gone: list[int]) -
     """Add the voters at ``places`` (HOST:PORT), remove the voters with the ids ``gone``, and print
     the result. A place of None stands for the address of the removed voter.
     """
-    from trex_paxos.client import NoQuorum, OutcomeUnknown, Rejected, Unavailable
-    from trex_paxos.client.change_voters import address_of, change_voters
-    from trex_paxos.health.gather.replies import evidence_of
-
     for place in places:
         if place is not None:
             try:
@@ -217,9 +216,6 @@ def _addresses(
 ) -> list[str]:
     """The addresses ``places``, where None is replaced by the address of the removed voter
     ``gone[0]``. Raises Rejected if that address is needed and ``cluster`` has no such voter."""
-    from trex_paxos.client import Rejected
-    from trex_paxos.core.addresses import with_port
-
     addresses = []
     for place in places:
         if place is not None:
@@ -246,8 +242,6 @@ class _Progress:
         self._latest: dict[int, Copied] = {}
 
     def __call__(self, copied: Copied) -> None:
-        from trex_paxos.core.seed import LIFE_SLOTS
-
         first = copied.voter not in self._latest
         self._latest[copied.voter] = copied
         if self._live:
@@ -285,10 +279,6 @@ def _rows(
     as_json: bool,
 ) -> list[dict[str, object]]:
     """A row of output for each voter: role, address, committed slot, lag, and when last heard."""
-    from trex_paxos.core.addresses import with_port
-    from trex_paxos.core.wire.messages import Status
-    from trex_paxos.health.fmt import age
-
     known = [each for each in found.values() if isinstance(each, Status)]
     newest = max((each.fixed for each in known), default=0)
     rows: list[dict[str, object]] = []
@@ -319,9 +309,6 @@ def _rows(
 
 def _words(found: dict[int, Status | Unavailable], judged: Health) -> list[str]:
     """Lines on the problems of each voter, and on how many voters may fail."""
-    from trex_paxos.health.evidence.known_causes import eras_of
-    from trex_paxos.health.judge.voters import coming
-
     lines = [
         f"Voter {each.voter} {cause.words}. {cause.advice}"
         for each in judged.voters
@@ -361,10 +348,6 @@ def _sum(eras: Eras, failed: int, why: str = "") -> str:
 
 def tables_of(cluster: ClusterConfig) -> str:
     """The ``[[voters]]`` tables of ``cluster``, as TOML text for a cluster file."""
-    from msgspec.structs import asdict
-
-    from trex_paxos.admin.cluster_init import toml_value
-
     lines = []
     for entry in cluster.voters:
         values = [each for each in asdict(entry).items() if each[1] or each[0] == "directory"]

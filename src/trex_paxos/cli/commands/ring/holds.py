@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import shlex
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from trex_paxos.cli.commands.members import RingName, check_ring
 from trex_paxos.cli.common import NO_QUORUM, Call, Rows, RunDeadline, end, on_cluster, say
-
-if TYPE_CHECKING:
-    from trex_paxos.client import Client
+lazy from trex_paxos.client import Client
+lazy from trex_paxos.core.request_errors import Behind
 
 app = typer.Typer()
 
@@ -38,8 +37,6 @@ def ring_hold_out(
     undo = f"`trex ring let-in {shlex.quote(node)}` ends the hold"
 
     async def work(client: Client) -> Rows:
-        from trex_paxos.core.request_errors import Behind
-
         await check_ring(client, node, name)
         try:
             await client.plans.hold_out(node, why=why, waits=say, deadline_s=deadline)

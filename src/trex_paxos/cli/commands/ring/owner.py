@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import typer
+lazy import msgspec
 
 from trex_paxos.cli.commands.members import RingName, no_members
 from trex_paxos.cli.common import (
@@ -17,10 +18,10 @@ from trex_paxos.cli.common import (
     end,
     on_cluster,
 )
-
-if TYPE_CHECKING:
-    from trex_paxos.client import Client
-    from trex_paxos.core.metadata.commands import Member
+lazy from trex_paxos.client import Client
+lazy from trex_paxos.core.metadata.commands import Member
+lazy from trex_paxos.core.metadata.owners import as_owner
+lazy from trex_paxos.core.metadata.rings.places import place_of
 
 app = typer.Typer()
 
@@ -43,10 +44,6 @@ async def ring_owner(
     up", or in a store "not current". Send no requests to such a member. In JSON, owners has each
     member's id, address, zone, status and is_current.
     """
-    import msgspec
-
-    from trex_paxos.core.metadata.owners import as_owner
-
     token, members = await _read_owners(client, key, name or "", linearizable=not local)
     owners = [as_owner(each) for each in members]
     if not owners:
@@ -74,8 +71,6 @@ async def _read_owners(
     so each member takes a further read. Starts again if an owner has left meanwhile, and exits
     after ATTEMPTS tries.
     """
-    from trex_paxos.core.metadata.rings.places import place_of
-
     for _ in range(ATTEMPTS):
         placed = await client.owner(key, ring=ring, linearizable=linearizable)
         members = [await client.member(each, linearizable=linearizable) for each in placed.replicas]

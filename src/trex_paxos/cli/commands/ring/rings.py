@@ -6,9 +6,11 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
+lazy import random
 
 import typer
+lazy import anyio
 
 from trex_paxos.cli.commands.members import (
     RingName,
@@ -26,10 +28,20 @@ from trex_paxos.cli.common import (
     reader_may_leave,
     say,
 )
-
-if TYPE_CHECKING:
-    from trex_paxos.client import Client
-    from trex_paxos.core.metadata.nodes.view import NodeRing
+lazy from trex_paxos.agent.dns.labels import why_label_is_taken
+lazy from trex_paxos.client import Client
+lazy from trex_paxos.client.driver.connection_state import now_ms
+lazy from trex_paxos.client.plans.view import specs_of
+lazy from trex_paxos.core.metadata.commands import NAMED_TOKENS_PER_WEIGHT_MAX
+lazy from trex_paxos.core.metadata.nodes.view import NodeRing
+lazy from trex_paxos.core.metadata.rings.ring import TOKENS_PER_WEIGHT_MAX
+lazy from trex_paxos.core.metadata.rings.specs import key_of, ring_name_of
+lazy from trex_paxos.core.pacing import Doubling
+lazy from trex_paxos.core.request_errors import OutcomeUnknown, Unauthorized, Unavailable
+lazy from trex_paxos.health.evidence.ring_sentences import percent
+lazy from trex_paxos.health.gather.ring_probe import read_report
+lazy from trex_paxos.health.judge import ring_words
+lazy from trex_paxos.health.judge.ring_words import share_rows
 
 ring_app = typer.Typer(
     help="Manage the consistent hash rings that map keys to members.\n\n"
@@ -63,10 +75,6 @@ async def ring(client: Client, call: Call, name: RingName = None) -> None:
     owners change: join, leave or move prepares a plan, and run takes it through all steps. The
     nodes of a data store join by themselves, and carry out their plans without run.
     """
-    from trex_paxos.client.driver.connection_state import now_ms
-    from trex_paxos.health.gather.ring_probe import read_report
-    from trex_paxos.health.judge import ring_words
-
     report = await read_report(client, name or "")
     view = report.view
     owned = ring_words.owned_ranges(view)
@@ -88,10 +96,6 @@ async def ring(client: Client, call: Call, name: RingName = None) -> None:
 def _evenness(view: NodeRing, ratio: float) -> str:
     """A message that says how uneven the shares of a ring are, and how to even them out. ``ratio``
     is the largest share divided by the smallest, per unit of weight."""
-    from trex_paxos.core.metadata.commands import NAMED_TOKENS_PER_WEIGHT_MAX
-    from trex_paxos.core.metadata.rings.ring import TOKENS_PER_WEIGHT_MAX
-    from trex_paxos.core.metadata.rings.specs import key_of
-
     name, placed = view.name, view.layout.ring
     text = f"The shares differ by up to {ratio:.1f} to 1 for equal weight."
     if view.nodes and ratio <= EVEN:
@@ -130,10 +134,6 @@ async def ring_health(client: Client, call: Call, name: RingName = None) -> None
     for a write. In JSON a share is a number from 0 to 1, and the first row, whose failed_zone is
     null, describes the current state.
     """
-    from trex_paxos.health.evidence.ring_sentences import percent
-    from trex_paxos.health.gather.ring_probe import read_report
-    from trex_paxos.health.judge.ring_words import share_rows
-
     report = await read_report(client, name or "")
     if not report.view.layout.ring.members:  # shares of 0 would say that all is well
         end(REFUSED, await no_members(client, name))
@@ -191,13 +191,6 @@ async def _why_not_stop(client: Client, members: list[str], wait_s: float) -> st
     last answer: the reason why they may not stop, or "" for yes. Raises Unavailable or
     OutcomeUnknown if the last question got no answer.
     """
-    import random
-
-    import anyio
-
-    from trex_paxos.core.pacing import Doubling
-    from trex_paxos.core.request_errors import OutcomeUnknown, Unavailable
-
     ends_s, said = anyio.current_time() + wait_s, ""
     pause = Doubling(ASK_AGAIN_S, ASK_AGAIN_S_MAX)
     while True:
@@ -304,9 +297,6 @@ async def ring_create(
 
 
 async def _refuse_taken_label(client: Client, new: str) -> None:
-    from trex_paxos.agent.dns.labels import why_label_is_taken
-    from trex_paxos.core.request_errors import Unauthorized
-
     with suppress(Unauthorized):  # a certificate may create a ring without reading the others
         others = {each.name for each in await client.rings.list()} - {"", new}
         if why := why_label_is_taken(new, others):
@@ -318,9 +308,6 @@ async def _refuse_taken_label(client: Client, new: str) -> None:
 async def ring_list(client: Client, call: Call, local: Local = False) -> None:
     """List the rings with their settings, and how many of their members are up. The default ring
     has no name and no prefix."""
-    from trex_paxos.client.plans.view import specs_of
-    from trex_paxos.core.metadata.rings.specs import ring_name_of
-
     infos = await client.rings.list(linearizable=not local)
     members = await client.members(linearizable=not local) if infos else ()
     specs = specs_of(infos)

@@ -6,7 +6,7 @@ A *plan* changes a ring in steps, so that data can be copied before its owners c
 from __future__ import annotations
 
 import shlex
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import typer
 
@@ -30,12 +30,13 @@ from trex_paxos.cli.common import (
     say,
     say_read_limit,
 )
-
-if TYPE_CHECKING:
-    from trex_paxos.client import Client
-    from trex_paxos.client.plans.view import RingView
-    from trex_paxos.core.metadata.plans import Plan
-    from trex_paxos.health.evidence.ring_report import RingWait
+lazy from trex_paxos.client import Client
+lazy from trex_paxos.client.driver.connection_state import now_ms
+lazy from trex_paxos.client.plans.view import RingView, look, look_at_ring
+lazy from trex_paxos.core.metadata.nodes.steps import fetching
+lazy from trex_paxos.core.metadata.plans import Plan
+lazy from trex_paxos.health.evidence.ring_report import RingReport, RingWait
+lazy from trex_paxos.health.gather.ring_probe import active_rings
 
 app = typer.Typer()
 
@@ -73,9 +74,6 @@ async def ring_plans(
 
     The JSON fields include members, waits_for, why, stuck and since_ms.
     """
-    from trex_paxos.client.plans.view import look
-    from trex_paxos.health.evidence.ring_report import RingReport
-
     if member is None:
         await _list_plans(client, call, name)
         return
@@ -96,11 +94,6 @@ async def ring_plans(
 
 
 async def _list_plans(client: Client, call: Call, name: str | None) -> None:
-    from trex_paxos.client.driver.connection_state import now_ms
-    from trex_paxos.client.plans.view import look_at_ring
-    from trex_paxos.health.evidence.ring_report import RingReport
-    from trex_paxos.health.gather.ring_probe import active_rings
-
     rings = await active_rings(client) if name is None else [name]
     found: list[tuple[RingView, RingWait]] = []
     for each in rings or [""]:  # with no readable ring, look at the default ring to get the reason
@@ -115,8 +108,6 @@ async def _list_plans(client: Client, call: Call, name: str | None) -> None:
 
 
 def _waiting_row(call: Call, view: RingView, wait: RingWait) -> dict[str, object]:
-    from trex_paxos.core.metadata.nodes.steps import fetching
-
     plan = wait.plan
     assert plan is not None, "returns are not listed"
     if not plan.of_nodes:
@@ -307,8 +298,6 @@ async def ring_fetched(
 ) -> Rows:
     """Record that the members BY (default: all) have fetched the ranges that they gain in the plan
     for MEMBER."""
-    from trex_paxos.client.plans.view import look
-
     await check_ring(client, member, name)
     await client.plans.fetched(member, *(by or ()))
     view = await look(client, member)
