@@ -163,7 +163,7 @@ MAY_GLOB = {
 
 
 def test_no_error_is_taken_for_an_empty_directory():
-    """Use ``matching`` of ``runtime/system/paths.py`` or ``on_server/paths.py``: ``glob`` hides errors."""
+    """Use ``matching`` of ``paths.py`` in ``runtime`` or ``on_server``: ``glob`` hides errors."""
     found = {
         str(path.relative_to(ROOT))
         for path in sources(*FOLDERS, "src/trex_paxos", "deploy/install/repair")

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from tests.listeners.writes.answers import INVALID
 from trex_paxos.client.holding.decisions import with_health
+from trex_paxos.client.holding.health import Health, Outcome, Result, Rules
 from trex_paxos.core.metadata.members.marks import Cause, Marks, marks_of
 from trex_paxos.core.monitoring.members import OVERDUE_MS
 from trex_paxos.listeners.writes.registrations import (
@@ -83,13 +84,38 @@ async def test_a_failure_with_any_error_fits_beside_the_largest_attributes(web, 
     assert marks_of(await client.member("full")).error == "reported: " + "🦖" * 200
 
 
-def test_a_member_that_never_passes_becomes_overdue():
-    marks, failing, causes = Marks(grace_ms=0, down="stopped"), HealthReport("failing", "no"), []
-    for now_ms in (1, OVERDUE_MS, OVERDUE_MS + 1, 2 * OVERDUE_MS):
-        marks = with_health(marks, health_after(failing, marks, now_ms), now_ms)
-        causes.append(marks.cause)
-    assert causes == [Cause.STARTING, Cause.STARTING, Cause.OVERDUE, Cause.OVERDUE]
-    assert (marks.since_ms, marks.error) == (1, "has never passed: reported: no")
+def checked(failures):
+    health = Health("stopped")
+    for at_ms, error in failures:
+        result = Result(Outcome.ERROR, f"reported: {error}")
+        health = health.after(result, Rules(failures=1), at_ms / 1000)
+    return health.cause, health.error
+
+
+def reported(failures):
+    marks = Marks(grace_ms=0, down="stopped")
+    for at_ms, error in failures:
+        marks = with_health(
+            marks, health_after(HealthReport("failing", error), marks, at_ms), at_ms
+        )
+    assert marks.since_ms == failures[0][0]
+    return marks.cause, marks.error
+
+
+@pytest.mark.parametrize("way", [checked, reported])
+@pytest.mark.parametrize(
+    ("failures", "cause", "error"),
+    [
+        ([(1, "a")], Cause.STARTING, "a"),
+        ([(1, "a"), (2, "b"), (70_000, "c"), (140_000, "d")], Cause.STARTING, "a"),
+        ([(1, "a"), (OVERDUE_MS, "a")], Cause.STARTING, "a"),
+        ([(1, "a"), (OVERDUE_MS + 1, "b")], Cause.OVERDUE, "b"),
+        ([(1, "a"), (OVERDUE_MS + 1, "b"), (2 * OVERDUE_MS, "c")], Cause.OVERDUE, "b"),
+    ],
+)
+def test_checks_and_reports_follow_the_same_rules(way, failures, cause, error):
+    """A member that never passes becomes overdue (C2), and a changing error is not written (C5)."""
+    assert way(failures) == (cause, f"{cause.value}reported: {error}")
 
 
 async def test_a_drain_survives_reports_and_with_a_grace_period_a_restart(web, client):

@@ -42,7 +42,7 @@ _EDITS = (
     ("8-strict-suspect", "a strict member is never suspect", HEALTH, ("if rules.is_strict or (", "if ("), STRICT),
     ("9-closed-suspect", "a closed port is no doubt", HEALTH, (" or (streak.is_certain and is_settled)", ""), CLOSED),
     ("9-closed-for-ever", "another error is doubt again", HEALTH, ("if rules.is_strict or (", "if rules.is_strict or was_ruled_out or ("), CLOSED),
-    ("10-never-overdue", "a member that does not come up is overdue", HEALTH, ("now_s - streak.began_s >= OVERDUE_S", "False"), OVERDUE),
+    ("10-never-overdue", "a member that does not come up is overdue", HEALTH, ("waited_s >= OVERDUE_S", "False"), OVERDUE),
     ("10-soon-overdue", "but only after three minutes", HEALTH, (">= OVERDUE_S", ">= 120"), OVERDUE),
     ("11-silence-removes", "total silence removes nobody", CONTROLLER, ("if silence.spares(member_id):", "if False:"), CUT_OFF),
     ("11-nobody-awaited", "the others may follow a member that has returned", CONTROLLER, ("if silence.awaits(member_id):", "if False:"), CUT_OFF),
