@@ -111,5 +111,7 @@ def test_the_command_that_issues_a_grant_again_keeps_all_of_it() -> None:
     )
     node = Grant("node", "writer", follows=True)
     assert issue_command(node) == "trex cert issue --role writer --follow node"
+    one_lock = issue_command(Grant("job", "writer", ("backup",), ("backup",)))
+    assert one_lock.endswith("--read-prefix backup --force job")
     reads_all = Grant("web", "writer", ("web/",))
     assert issue_command(reads_all) == "trex cert issue --role writer --prefix web/ --read-all web"

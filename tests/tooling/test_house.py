@@ -153,7 +153,7 @@ MAY_GLOB = {
     "src/trex_paxos/admin/ignore_files.py": "git cannot add keys that this user cannot list",
     "src/trex_paxos/cli/commands/sql.py": "looks for a default among other users' directories",
     "src/trex_paxos/cli/common.py": "looks for a default among other users' directories",
-    "src/trex_paxos/runtime/identity/cluster_file.py": "looks for a default among other users' directories",
+    "src/trex_paxos/runtime/identity/cluster_file.py": "as the two above",
     "src/trex_paxos/agent/reading.py": "guesses a name after the error has been reported",
     "src/trex_paxos/metrics.py": "tidies up, and tries again later",
     "add_ons/service/definition/versions.py": "skips code that Python cannot import either",
@@ -166,7 +166,7 @@ def test_no_error_is_taken_for_an_empty_directory():
     """Use ``matching`` of ``paths.py`` in ``runtime`` or ``on_server``: ``glob`` hides errors."""
     found = {
         str(path.relative_to(ROOT))
-        for path in sources(*FOLDERS, "src/trex_paxos", "deploy/install/repair")
+        for path in sources(*FOLDERS, "deploy/install/repair")
         if re.search(r"\.[ir]?glob\(|\bos\.walk\(|\.walk\(\)|from glob ", path.read_text())
     }
     assert found == MAY_GLOB.keys()

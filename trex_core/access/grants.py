@@ -173,6 +173,8 @@ def issue_command(grant: Grant) -> str:
         limits += "--follow "
     elif grant.prefixes and not grant.read_prefixes:
         limits += "--read-all "
+    if any(prefix[-1:].isalnum() for prefix in (*grant.prefixes, *grant.read_prefixes)):
+        limits += "--force "  # a new cluster does not know the name yet
     return f"trex cert issue --role {grant.role} {limits}{quoted(grant.name)}"
 
 

@@ -725,7 +725,7 @@ class BaseClient:
         A false condition does not raise an error, so check the result's ``held``, which is true if
         ``then`` ran. Its ``results`` has one item for each operation that ran. For example:
 
-            from trex_paxos.client import do, when
+            from trex_paxos.voters import do, when
 
             result = await client.txn(
                 compare=[when.config("jobs/8/owner", exists=False)],

@@ -69,7 +69,7 @@ class HeldClaim:
     To write to TRex only while you hold the lock, make the lease a condition of a transaction, and
     check the result's ``held``. For example:
 
-        from trex_paxos.client import do, when
+        from trex_paxos.voters import do, when
 
         async with client.lock("planner") as lock:
             result = await client.txn(compare=[when.lease(lock.lease)], then=[do.put("plan", "B")])
