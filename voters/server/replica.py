@@ -111,6 +111,8 @@ class Replica(MachineReplica[Machine]):
         self._leases: object = None
         self.metadata: Final = machine if isinstance(machine, MetadataMachine) else None
         """The machine, unless it is a user's own."""
+        self.starts_empty = self.metadata is None or self.is_service
+        """If true, the first leader of a new cluster writes no setting of the ring."""
         self.open_lists: Final = OpenLists()
         self.member_watch: Final = MemberWatch(self.metadata)
         self.marks = self._marks_in_state()

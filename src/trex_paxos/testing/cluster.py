@@ -439,9 +439,13 @@ class InProcessCluster:
     # --- beginning and end ------------------------------------------------------------------
 
     def _open_voter(self, voter: int) -> AbstractAsyncContextManager[Voter]:
-        folder = self.credentials(voter_name(voter))
         return open_voter(
-            self._config, voter, None, self._machine(), credentials=folder, _archive=ArchiveTask
+            self._config,
+            voter,
+            machine=self._machine(),
+            credentials=self.credentials(voter_name(voter)),
+            _archive=ArchiveTask,
+            _starts_empty=True,
         )
 
     @asynccontextmanager
@@ -524,6 +528,9 @@ async def open_cluster(
     - ``buckets``: a sharded ``service`` divides its data into 256 buckets, which can be spread over
       several clusters. By default, this cluster serves them all. With False, it starts with none.
     - ``check_state``: whether to check that a snapshot can restore the state of ``service``.
+
+    Unlike other new clusters, this one does not set ``ring/tokens_per_weight`` to 64. If a test
+    needs the same owners as such a cluster, write that key before the first member joins.
 
     Leaving the block raises :class:`VoterFailedError` if a voter has stopped itself, and
     :class:`NotRestorable` if the check found a state that a snapshot cannot restore.

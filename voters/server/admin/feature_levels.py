@@ -11,6 +11,10 @@ special command, in only two cases:
   the cluster to the recorded level before doing anything else, so a crash between the two steps
   does no harm. An older cluster has no level in its first slot, so an admin has to raise its level.
 
+In a new cluster's second slot, just before the raise, the leader also gives the default ring
+NEW_TOKENS tokens per weight. The default for a missing key cannot change, because that would move
+the keys of existing clusters.
+
 A service (a user's replicated class) has a separate level. It is raised only on request, when all
 voters and read replicas support it. If a request asks to raise both levels and one is rejected,
 neither is raised.
@@ -25,7 +29,9 @@ from collections.abc import Callable
 from typing import Final
 
 from trex_paxos.core.metadata.calls import ServiceRaise, encode_request
+from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.rings.ring import TOKENS_PER_WEIGHT_KEY
 from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.state import Candidate, Config, Leader, Propose, State
 from trex_paxos.core.stream.roster import LEFT_OUT_MS, LISTENERS_MAX, Roster
@@ -47,6 +53,8 @@ from trex_paxos.voters.server.callers import LOST_AFTER_PROPOSAL, Caller, Refuse
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.status import wall_ms
 
+NEW_TOKENS: Final = 64
+"""Gives three equal members about a third of the keys each. With 8, one may get over half."""
 NAMES_MAX: Final = 5
 """A refusal lists this many listeners by name, and counts the rest."""
 SILENT_MS: Final = 2000
@@ -178,19 +186,24 @@ class LevelRaiser:
         is_reached = wanted <= replica.level and service <= replica.service_level
         if is_reached or not isinstance(role, Leader) or not window_left(state)[0]:
             return None
+        commands = []
         if wanted > replica.level:
             ballot, reached, _ = self._proposed
             if ballot == role.ballot and wanted <= reached:
                 return None
-            self._proposed = (role.ballot, wanted, role.next_slot)
-            command = replica.level_command(wanted)
+            # Only in slot 2: any later slot may follow members that are not applied here yet.
+            if role.next_slot == 2 and replica.level_first and not replica.starts_empty:
+                commands.append(encode_command(ConfigPut(TOKENS_PER_WEIGHT_KEY, str(NEW_TOKENS))))
+            self._proposed = (role.ballot, wanted, role.next_slot + len(commands))
+            commands.append(replica.level_command(wanted))
         elif self._proposed_service == (role.ballot, service):
             return None
         else:
             self._proposed_service = (role.ballot, service)
-            command = encode_request(ServiceRaise(service))
-        self._slot = role.next_slot
-        return Propose((encode_value(Value(Kind.ENGINE, role.ballot, wall_ms(), command=command)),))
+            commands.append(encode_request(ServiceRaise(service)))
+        self._slot = role.next_slot + len(commands) - 1
+        values = (Value(Kind.ENGINE, role.ballot, wall_ms(), command=each) for each in commands)
+        return Propose(tuple(map(encode_value, values)))
 
     def _is_due(self, state: State, caller: Caller, request: LevelRequest, until_ms: int) -> bool:
         """Answer a request or queue the request again. Returns True if the level should be raised
