@@ -130,9 +130,9 @@ def _doing(reports: Mapping[int, Report]) -> str:
     doing = []
     for voter, each in reports.items():
         if each.role == "candidate":
-            doing.append(f"voter {voter} stands for election under ballot {each.promised}")
+            doing.append(f"voter {voter} is a candidate under ballot {each.promised}")
         elif each.role == "polling":
-            doing.append(f"voter {voter} asks the others for a leader")
+            doing.append(f"voter {voter} is polling")
     return f": {', '.join(doing)}" if doing else ""
 
 
