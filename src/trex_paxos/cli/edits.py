@@ -1,11 +1,12 @@
-"""Shows a diff and then applies it, for the ``trex config`` commands that change many keys."""
+"""Shows a diff and then applies it, for the commands that change many keys."""
 
 from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from itertools import chain
 from typing import Final, NoReturn
 
 import typer
@@ -25,12 +26,64 @@ from trex_paxos.cli.keyfiles.bulk import Edit
 from trex_paxos.cli.keyfiles.formats import FileFaultError, listed, quoted
 from trex_paxos.client import Client, NoQuorum, OutcomeUnknown, TrexError, Unavailable
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.metadata.rings.ring import DEFAULT_SETTINGS
+from trex_paxos.core.metadata.rings.specs import NAMED_SETTINGS, key_of
 
 DIFFERENT: Final = 1
 """Exit code of ``--dry-run`` when something would change."""
 COMPLETES: Final = "Run the same command again to finish"
 PROGRESS_KEYS: Final = 1000
 """Minimum number of keys for a progress bar. Fewer keys are written too quickly to read a bar."""
+
+
+class Changes:
+    """The edits that one command has ``planned``, and the ``slots`` of the keys written so far."""
+
+    def __init__(self, call: Call, *, dry_run: bool) -> None:
+        self.planned: tuple[Edit, ...] = ()
+        self.slots: dict[str, int] = {}
+        self.with_values: Final = dry_run or sys.stdout.isatty()
+        """False if only keys may be printed, because a log must not receive secrets."""
+        self._call: Final = call
+
+    def show(self, more: Iterable[str] = ()) -> None:
+        """Print the difference, followed by the lines ``more``. With --json, print nothing."""
+        if self._call.as_json:
+            return
+        colours = {"-": "red", "+": "green", "@": "cyan"}
+        plain = not sys.stdout.isatty() or "NO_COLOR" in os.environ
+        with reader_may_leave():
+            for line in chain(chain.from_iterable(map(self._lines, self.planned)), more):
+                colour = None if plain else colours.get(line[0])
+                print(typer.style(line, fg=colour) if colour else line)
+
+    def _lines(self, edit: Edit) -> Iterable[str]:
+        return bulk.diff_lines(edit) if self.with_values else [f"{edit.kind} {quoted(edit.key)}"]
+
+    def show_json(self, more: Iterable[dict[str, object]] = ()) -> None:
+        """With --json, print a row for each edit, followed by the rows ``more``."""
+        if self._call.as_json:
+            with reader_may_leave():
+                self._call.show([*(bulk.row(edit, self.slots) for edit in self.planned), *more])
+
+    @contextmanager
+    def writing(self) -> Iterator[Callable[[int], None]]:
+        """Show progress as :func:`progress_bar` does. If the block is stopped, exit with a message
+        that says how far it got."""
+        try:
+            with progress_bar(len(self.planned), "writing") as report_progress:
+                yield report_progress
+        except bulk.StoppedError as error:
+            _end_stopped(error, self.so_far())
+
+    def so_far(self) -> str:
+        """How many of the keys are written, for a message."""
+        done = "changed" if any(edit.kind == "removed" for edit in self.planned) else "written"
+        return f"{len(self.slots)} of {len(self.planned)} keys are {done}"
+
+    def interrupted(self, _: bool) -> str:
+        """The message after Ctrl-C."""
+        return f"At least {self.so_far()}. {COMPLETES}" if self.planned else "Nothing was written"
 
 
 def carry_out(
@@ -45,17 +98,13 @@ def carry_out(
     this is a ``dry_run``. Other keys that begin with ``prune`` are removed (None: they stay). Exits
     with DIFFERENT if a dry run finds a difference, and with REFUSED if another client has changed
     some of the keys meanwhile. Keys on a lease are skipped, unless ``wanted`` is empty. Without
-    ``force``, removes nothing if ``prune`` matches only part of a name.
+    ``force``, removes nothing if ``prune`` matches only part of a name, and writes nothing if that
+    would change the tokens of a ring with members.
     """
-    slots: dict[str, int] = {}
-    planned: tuple[Edit, ...] = ()
-
-    def so_far() -> str:
-        done = "changed" if any(edit.kind == "removed" for edit in planned) else "written"
-        return f"{len(slots)} of {len(planned)} keys are {done}"
+    changes = Changes(call, dry_run=dry_run)
+    slots = changes.slots
 
     async def work(client: Client) -> None:
-        nonlocal planned
         planned = await _checked_plan(client, wanted, prune)
         # `trex config delete`, which wants no keys, also removes those on a lease.
         if leased := [edit.key for edit in planned if wanted and edit.is_leased]:
@@ -63,29 +112,29 @@ def carry_out(
             say(bulk.skipped_note(leased))
         if prune and not force:
             _refuse_neighbours(planned, prune)
+        if wanted and not force and (why := await _why_keys_move(client, planned)):
+            if not dry_run:
+                raise FileFaultError(f"{why}. Nothing was changed")
+            say(f"Warning: {why}")
+        changes.planned = planned
         unseen: OutputError | None = None
-        if not call.as_json:
-            try:
-                _print_difference(planned, values=dry_run or sys.stdout.isatty())
-            except OutputError as error:  # the keys are still written
-                unseen = error
+        try:
+            changes.show()
+        except OutputError as error:  # the keys are still written
+            unseen = error
         try:
             passed: tuple[str, ...] = ()
             if planned and not dry_run:
-                with progress_bar(len(planned), "writing") as report_progress:
+                with changes.writing() as report_progress:
                     passed = await bulk.write(client, planned, slots, report_progress)
-        except bulk.StoppedError as error:
-            _end_stopped(error, so_far())
         finally:
-            if call.as_json:
-                with reader_may_leave():
-                    call.show([bulk.row(edit, slots) for edit in planned])
+            changes.show_json()
         if passed:
             end(
                 REFUSED,
                 "Somebody changed these keys meanwhile, so they stay as they are: "
-                f"{listed(passed)}. {so_far()}. Run the same command again to see what still "
-                "differs",
+                f"{listed(passed)}. {changes.so_far()}. Run the same command again to see what "
+                "still differs",
             )
         if unseen is not None:
             raise unseen
@@ -96,12 +145,9 @@ def carry_out(
         else:
             last = max(slots.values())
             where = f"in slot {last}" if min(slots.values()) == last else f"up to slot {last}"
-            say(f"{_counted(planned)} {where}")
+            say(f"{counted([edit.kind for edit in planned])} {where}")
 
-    def interrupted(_: bool) -> str:
-        return f"At least {so_far()}. {COMPLETES}" if planned else "Nothing was written"
-
-    call.run(work, interrupted)
+    call.run(work, changes.interrupted)
 
 
 async def _checked_plan(
@@ -123,29 +169,42 @@ def _refuse_neighbours(planned: tuple[Edit, ...], prefix: str) -> None:
         )
 
 
+async def _why_keys_move(client: Client, planned: tuple[Edit, ...]) -> str:
+    """Why ``planned`` needs --force: it changes the tokens of a ring with members. Else empty."""
+    values = {edit.key: edit.value for edit in planned if edit.key.endswith("/tokens_per_weight")}
+    for ring in await client.rings.list() if values else ():
+        key, now = key_of(ring.name, "tokens_per_weight"), ring.tokens_per_weight
+        default = (NAMED_SETTINGS if ring.name else DEFAULT_SETTINGS).tokens_per_weight
+        if ring.members and (new := int(values.get(key, now) or default)) != now:
+            return (
+                f"changing {key} from {now} to {new} needs --force, because the ring has members "
+                f"and its keys would move between them. To keep their owners, set it to {now} in "
+                "the file"
+            )
+    return ""
+
+
 def preview_removal(call: Call, key: str) -> None:
     """Show the removal of ``key`` as a dry run does, and exit with DIFFERENT if the key exists."""
 
     async def work(client: Client) -> None:
         found = await client.get(key)
-        planned = (Edit(key, found, None),) if found else ()
-        if call.as_json:
-            with reader_may_leave():
-                call.show([bulk.row(edit, {}) for edit in planned])
-        else:
-            _print_difference(planned, values=True)
-        if planned:
+        changes = Changes(call, dry_run=True)
+        changes.planned = (Edit(key, found, None),) if found else ()
+        changes.show()
+        changes.show_json()
+        if found:
             raise typer.Exit(DIFFERENT)
         say(f"There is no key {key!r}")
 
     call.run(work)
 
 
-def _counted(edits: tuple[Edit, ...]) -> str:
-    """A summary of ``edits``, such as "2 keys written and 1 key deleted"."""
-    deleted = sum(edit.kind == "removed" for edit in edits)
-    counts = {"written": len(edits) - deleted, "deleted": deleted}
-    return " and ".join(f"{n} key{'s' * (n != 1)} {done}" for done, n in counts.items() if n)
+def counted(kinds: Sequence[str], noun: str = "key") -> str:
+    """A summary of edits of these ``kinds``, such as "2 keys written and 1 key deleted"."""
+    deleted = kinds.count("removed")
+    counts = {"written": len(kinds) - deleted, "deleted": deleted}
+    return " and ".join(f"{n} {noun}{'s' * (n != 1)} {done}" for done, n in counts.items() if n)
 
 
 def _end_stopped(error: bulk.StoppedError, so_far: str) -> NoReturn:
@@ -153,17 +212,6 @@ def _end_stopped(error: bulk.StoppedError, so_far: str) -> NoReturn:
         end(REFUSED, f"{error}. {so_far}")
     code = UNKNOWN if isinstance(error.cause, OutcomeUnknown) else NO_QUORUM
     end(code, f"{error}. At least {so_far}. {COMPLETES}")
-
-
-def _print_difference(planned: tuple[Edit, ...], *, values: bool) -> None:
-    """Without ``values``, print only the keys, because a log must not receive secrets."""
-    colours = {"-": "red", "+": "green", "@": "cyan"}
-    plain = not sys.stdout.isatty() or "NO_COLOR" in os.environ
-    with reader_may_leave():
-        for edit in planned:
-            for line in bulk.diff_lines(edit) if values else [f"{edit.kind} {quoted(edit.key)}"]:
-                colour = None if plain else colours.get(line[0])
-                print(typer.style(line, fg=colour) if colour else line)
 
 
 @contextmanager

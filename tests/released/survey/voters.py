@@ -47,6 +47,11 @@ def _operations(session: Session) -> None:
     session.trex("snapshot save", "backup")
     session.trex("snapshot verify", "backup")
     session.trex("snapshot verify", "no-snapshot", code=3)
+    if session.has("trex snapshot restore"):
+        session.trex("config put", "colour red")
+        session.trex("members join", "newer")
+        session.trex("snapshot restore", "backup --dry-run", code=1)
+        session.trex("snapshot restore", "backup --members --yes")
 
 
 def _change_voters(session: Session, cluster: Any) -> None:

@@ -1,4 +1,4 @@
-"""Commands for snapshots: make a voter write a snapshot, save a backup, verify a file."""
+"""Commands for snapshots: make a voter write one, and save, verify or restore a backup."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ lazy import msgspec
 
 from trex_paxos.cli.common import (
     BROKEN,
+    NO_QUORUM,
+    REFUSED,
     USAGE,
     Call,
     Json,
@@ -25,7 +27,9 @@ from trex_paxos.cli.common import (
     show,
 )
 lazy from trex_paxos.admin import backup
-lazy from trex_paxos.client import Client
+lazy from trex_paxos.cli.edits import refusals
+lazy from trex_paxos.cli.restore import Restore
+lazy from trex_paxos.client import Client, NoQuorum
 lazy from trex_paxos.core.snapshot import SnapshotError
 lazy from trex_paxos.runtime.identity.credentials import Credentials
 lazy from trex_paxos.runtime.system import files
@@ -33,7 +37,7 @@ lazy from trex_paxos.runtime.system.durable import write_whole
 lazy from trex_paxos.runtime.system.files import input_name
 lazy from trex_paxos.voters.recovery.seed_file import read_seed_file
 
-snapshot_app = typer.Typer(help="Take a snapshot, save it as a backup, or verify a backup.")
+snapshot_app = typer.Typer(help="Take a snapshot, or save, verify or restore a backup.")
 
 File = Annotated[
     Path, typer.Argument(metavar="FILE", dir_okay=False, help="`-`: standard input or output.")
@@ -73,8 +77,8 @@ def save(
     """Save a backup of the cluster, with every write that was acknowledged before this command.
 
     FILE is written atomically, and replaced if it exists. Only you can read it. FILE may also be a
-    pipe, or `-` for standard output. `trex init DIR --seed FILE` makes a new cluster from the
-    backup.
+    pipe, or `-` for standard output. `trex snapshot restore FILE` puts the backup's keys back, and
+    `trex-voter recover --seed FILE` uses it after the voters' disks are lost.
 
     With --group, or with TREX_GROUP and no other cluster file, the command covers each group of a
     sharded service. Then FILE is a new folder, which gets a backup of each group.
@@ -114,7 +118,15 @@ def _save(
         data = await backup.take(client.driver, credentials, voter, call.deadline_s)
 
     if stored is None:
-        call.run(work, lambda _: f"{name} was not written")
+        try:
+            call.run(work, lambda _: f"{name} was not written")
+        except NoQuorum as error:
+            end(
+                NO_QUORUM,
+                f"no quorum: {error}. {name} was not written. To save a surviving voter's data "
+                "without a majority, stop that voter and run `trex-voter salvage --id ID --out "
+                "FILE` on its machine",
+            )
     else:
         data = backup.take_stored(cluster, directory or base / stored, stored)
     try:
@@ -128,6 +140,61 @@ def _save(
         end(BROKEN, f"{name} cannot be written: {files.reason_of(error, file.parent)}")
     with redirect_stdout(report):
         call.show([msgspec.structs.asdict(found)])
+
+
+@snapshot_app.command()
+@on_cluster(deadline=30.0)
+def restore(
+    call: Call,
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="`-`: standard input.")],
+    prefix: Annotated[
+        str | None,
+        typer.Option(
+            "--prefix",
+            metavar="PREFIX",
+            help="Only the keys and members whose names begin with PREFIX.",
+        ),
+    ] = None,
+    members: Annotated[
+        bool,
+        typer.Option(
+            "--members",
+            help="Also restore permanent members and ring settings. This never ends a drain.",
+        ),
+    ] = False,
+    dry_run: Annotated[
+        bool,
+        typer.Option(
+            "--dry-run",
+            help="Only show what would change. Exit code: 0 if nothing would, 1 if something "
+            "would, 2 or higher after an error, like `diff`.",
+        ),
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Accept a backup of another cluster.")
+    ] = False,
+) -> None:
+    """Give the running cluster's permanent keys the values in a backup, and delete newer keys.
+
+    The command shows the difference and asks. Values are shown only on a terminal, in a dry run or
+    with --json. Before it writes, it saves before-restore-SLOT.backup in the current directory.
+    Restoring that file undoes the restore.
+
+    Leases, locks, whatever is on a lease, members that a process holds, and the cluster's own
+    records stay as they are. So do groups of workers, keys that somebody writes meanwhile, and
+    rings with a store or a plan, which the command lists.
+
+    A large restore takes several transactions, so readers can see it half done. If it is
+    interrupted, run the same command again. If the majority is lost, use `trex-voter recover`.
+    """
+    if prefix == "":
+        end(USAGE, "--prefix is empty, so it would match every key. Pass a non-empty prefix")
+    with refusals(USAGE if dry_run else REFUSED):
+        work = Restore(
+            call, file, prefix or "", members=members, dry_run=dry_run, yes=yes, force=force
+        )
+        call.run(work.run, work.interrupted)
 
 
 @snapshot_app.command()

@@ -184,12 +184,13 @@ def fault(edit: Edit, level: int = ETCD_LEVEL) -> str:
     return f"{key!r} is a setting of the ring: {wrong}" if wrong else ""
 
 
-def _version(edit: Edit) -> int:
+def version_of(edit: Edit) -> int:
+    """The version that the key must still have for ``edit`` to be made; 0: it must not exist."""
     return edit.found.slot if edit.found is not None else 0
 
 
 def _cas(edit: Edit) -> bytes:
-    return encode_command(cas_of(edit.key, _version(edit), edit.value))
+    return encode_command(cas_of(edit.key, version_of(edit), edit.value))
 
 
 def _etcd_key(edit: Edit) -> bytes | None:
@@ -203,7 +204,7 @@ def _command(edit: Edit) -> bytes:
         return _cas(edit)
     value = edit.value.encode() if isinstance(edit.value, str) else edit.value
     write = KvDelete(key) if value is None else KvPut(key, value)
-    return encode_command(KvTxn((KvCompare(key, b"", "slot", "=", _version(edit)),), (write,)))
+    return encode_command(KvTxn((KvCompare(key, b"", "slot", "=", version_of(edit)),), (write,)))
 
 
 def _value_of(entry: ConfigEntry | None) -> str | bytes | None:
@@ -391,27 +392,44 @@ async def write(
     planned: Sequence[Edit],
     slots: dict[str, int],
     told: Callable[[int], None] = lambda _: None,
+    *,
+    skips_busy: bool = False,
 ) -> tuple[str, ...]:
     """Write the ``planned`` edits, in one transaction if possible.
 
     ``slots`` receives the slot of each written key, and ``told`` is called with the number of
     written keys. Returns the keys that another client has changed meanwhile. These keys are left as
     they are. If there are such keys and all edits fit into one transaction, no other key is written
-    either. Raises :class:`StoppedError` if a write fails. Earlier writes then stay.
+    either, unless ``skips_busy`` is set. That is for keys that do not depend on each other. Raises
+    :class:`StoppedError` if a write fails. Earlier writes then stay.
     """
     if await _level(client) < TXN_LEVEL:
         return await _write_each(client, planned, slots, told)
-    alone = [edit for edit in planned if _goes_alone(edit)]
-    parts = list(_parts(edit for edit in planned if not _goes_alone(edit)))
+    alone, parts = _split(planned)
     passed = [*await _write_each(client, alone, slots, told)]
-    all_or_none = len(parts) == 1 and not alone
+    is_one = len(parts) == 1 and not alone
     for part in parts:
         if _size(part[0]) > _PART_BYTES_MAX:
             passed += await _write_each(client, part, slots, told)
-        else:
+        elif is_one or not skips_busy:
+            all_or_none = is_one and not skips_busy
             passed += await _write_at_once(client, part, slots, all_or_none=all_or_none)
-            told(len(slots))
+        elif not await _transact(client, part, slots):
+            # Another attempt could fail for each further key that others write.
+            passed += await _write_each(client, part, slots, told)
+        told(len(slots))
     return tuple(passed)
+
+
+def commands_for(planned: Sequence[Edit]) -> int:
+    """The number of commands in which :func:`write` makes the edits, if no other client writes."""
+    return sum(map(len, _split(planned)))
+
+
+def _split(planned: Sequence[Edit]) -> tuple[list[Edit], list[list[Edit]]]:
+    """The edits that need a command each, and the others in parts for one transaction each."""
+    others = (edit for edit in planned if not _goes_alone(edit))
+    return [edit for edit in planned if _goes_alone(edit)], list(parts_by_size(others, _size))
 
 
 def _goes_alone(edit: Edit) -> bool:
@@ -472,19 +490,19 @@ def _size(edit: Edit) -> int:
     return 2 * text_bytes(edit.key) + text_bytes(edit.value or "") + EDIT_BYTES
 
 
-def _parts(planned: Iterable[Edit]) -> Iterator[list[Edit]]:
+def parts_by_size[T](planned: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
     """Split the edits, in order, into parts that fit into a transaction. An edit that is too large
     for a transaction gets a part of its own.
     """
-    part: list[Edit] = []
+    part: list[T] = []
     size = 0
     for edit in planned:
-        size += _size(edit)
+        size += size_of(edit)
         if part and (
             size > _PART_BYTES_MAX or len(part) == min(TXN_COMPARES_MAX, TXN_OPERATIONS_MAX)
         ):
             yield part
-            part, size = [], _size(edit)
+            part, size = [], size_of(edit)
         part.append(edit)
     if part:
         yield part
@@ -494,26 +512,30 @@ async def _write_at_once(
     client: Client, planned: Sequence[Edit], slots: dict[str, int], *, all_or_none: bool
 ) -> tuple[str, ...]:
     passed: tuple[str, ...] = ()
-    while planned:
-        try:
-            result = await client.txn(
-                compare=[when.config(edit.key, slot=_version(edit)) for edit in planned],
-                then=[
-                    do.delete(edit.key) if edit.value is None else do.put(edit.key, edit.value)
-                    for edit in planned
-                ],
-            )
-        except TrexError as error:
-            place = _PLACE.search(str(error))
-            raise StoppedError(planned[int(place[1])].key if place else "", error) from error
-        if result.held:
-            slots.update((edit.key, result.slot) for edit in planned)
-            break
+    while planned and not await _transact(client, planned, slots):
         planned, theirs = await _recheck(client, planned, slots)
         passed += theirs
         if theirs and all_or_none:
             break
     return passed
+
+
+async def _transact(client: Client, planned: Sequence[Edit], slots: dict[str, int]) -> bool:
+    """Make the edits in one transaction. Returns False if one of the keys has another version."""
+    try:
+        result = await client.txn(
+            compare=[when.config(edit.key, slot=version_of(edit)) for edit in planned],
+            then=[
+                do.delete(edit.key) if edit.value is None else do.put(edit.key, edit.value)
+                for edit in planned
+            ],
+        )
+    except TrexError as error:
+        place = _PLACE.search(str(error))
+        raise StoppedError(planned[int(place[1])].key if place else "", error) from error
+    if result.held:
+        slots.update((edit.key, result.slot) for edit in planned)
+    return result.held
 
 
 async def _recheck(
@@ -528,7 +550,7 @@ async def _recheck(
         version = entry.slot if entry is not None else 0
         if _value_of(entry) == edit.value:
             slots[edit.key] = version
-        elif version == _version(edit):
+        elif version == version_of(edit):
             left.append(edit)
         else:
             theirs.append(edit.key)
