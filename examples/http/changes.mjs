@@ -8,7 +8,7 @@
 // know each step since the last line, one line named "reset" has the difference.
 
 import { isDeepStrictEqual } from "node:util";
-import { Listener } from "./trex.mjs";
+import { Listener } from "../../sdk/javascript/trex.mjs";
 
 const [address, credentials] = process.argv.slice(2);
 if (!address) {

@@ -9,7 +9,7 @@
 // of changes may give one line. It continues through restarts of the listener and of the voters.
 
 import { isDeepStrictEqual } from "node:util";
-import { Listener } from "./trex.mjs";
+import { Listener } from "../../sdk/javascript/trex.mjs";
 
 const [url, key = "some key", credentials, name = "default"] = process.argv.slice(2);
 if (!url) {

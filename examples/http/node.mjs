@@ -7,7 +7,7 @@
 // when it joins or loses its lease, and whenever the ring changes. TTL_MS sets the time of the lease.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import { Listener } from "./trex.mjs";
+import { Listener } from "../../sdk/javascript/trex.mjs";
 
 const [address, credentials, name, id] = process.argv.slice(2);
 if (!id) {
@@ -60,7 +60,7 @@ async function stayMember() {
       // Starting again is safe after an unknown outcome: a lease that nobody renews ends.
       if (error.code === "lease_not_found") print({ lost: id });
       else if (error.code === "outcome_unknown") isStart = false;
-      else if (error.code !== "precondition_failed") throw error;
+      else if (!["precondition_failed", "unavailable"].includes(error.code)) throw error;
     }
   }
 }

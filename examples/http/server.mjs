@@ -8,7 +8,7 @@
 import { once } from "node:events";
 import { existsSync } from "node:fs";
 import { createServer } from "node:http";
-import { Listener } from "./trex.mjs";
+import { Listener } from "../../sdk/javascript/trex.mjs";
 
 const [id, address, ...listeners] = process.argv.slice(2);
 if (listeners.length === 0) {

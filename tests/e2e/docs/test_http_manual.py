@@ -15,7 +15,7 @@ import pytest
 
 from tests.e2e.docs.manual import BIN, DEADLINE_S
 from tests.helpers.readme import README, blocks, run_block
-from tests.listeners.writes.languages import EXAMPLES, NODE
+from tests.listeners.writes.languages import PACKAGE, NODE
 from trex_paxos import connect_blocking
 from trex_paxos.dashboard.local import LocalCluster
 
@@ -66,7 +66,7 @@ def test_its_commands_print_what_stands_below_them(cluster, tmp_path):
         assert bare("".join(lines)) == bare(output)
     if NODE:
         (program,) = blocks("js", MANUAL)
-        program = program.replace("./trex.mjs", (EXAMPLES / "trex.mjs").as_uri())
+        program = program.replace("./trex.mjs", (PACKAGE / "trex.mjs").as_uri())
         (tmp_path / "lock.mjs").write_text(program)
         assert bare(run_block("node lock.mjs", tmp_path, **environment)) == "fencing token 0"
 

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.anyio
 NODE = shutil.which("node") or ""
 PROGRAM = f"""
 import {{ json }} from "node:stream/consumers";
-import {{ Ring }} from "{(README.parent / "examples/http/ring.mjs").as_uri()}";
+import {{ Ring }} from "{(README.parent / "sdk/javascript/ring.mjs").as_uri()}";
 
 const {{ answers, keys, counts }} = await json(process.stdin);
 let ring;

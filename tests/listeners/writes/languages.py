@@ -18,6 +18,7 @@ from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.local import Child, LocalCluster
 
 EXAMPLES = README.parent / "examples" / "http"
+PACKAGE = README.parent / "sdk" / "javascript"
 NODE = shutil.which("node")
 needs_node = pytest.mark.skipif(not NODE, reason="node is not installed")
 LISTENERS = ("one", "two")
@@ -27,7 +28,7 @@ def javascript(program: str) -> list[str]:
     """The command that runs ``program``. In it, ``trex`` uses the listeners in the arguments."""
     start = f"""
         import {{ setTimeout as sleep }} from "node:timers/promises";
-        import {{ Listener }} from "{(EXAMPLES / "trex.mjs").as_uri()}";
+        import {{ Listener }} from "{(PACKAGE / "trex.mjs").as_uri()}";
         const trex = new Listener(process.argv.slice(1));
     """
     return [NODE, "--input-type=module", "-e", start + program]

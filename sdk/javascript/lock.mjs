@@ -1,9 +1,10 @@
-// Locks and elections, by the rules in docs/http.md. Programs use them through trex.mjs.
+// Locks and elections, by the rules in docs/http-clients.md. Programs use them through trex.mjs.
 
 import { TTL_MS, withLease } from "./lease.mjs";
-import { bodyOf, failure, pause } from "./transport.mjs";
+import { PAUSE_MS, bodyOf, failure, pause } from "./transport.mjs";
 
 const CHECK_MS = 250; // timers stand still while the machine sleeps, so none may be long
+const FIRST_REPLY_MS = 2000; // however short the wait, a free lock should be acquired
 
 /** How much longer a reply with status 200 can be relied on. */
 function leftMs({ body, sent }) {
@@ -12,27 +13,65 @@ function leftMs({ body, sent }) {
 }
 
 /** Waits for its turn, runs `work`, and releases. `kind` is "lock" or "election". */
-export async function hold(transport, kind, name, work, { value, ttlMs = TTL_MS, signal }) {
+export async function hold(transport, kind, name, work, { value, ttlMs = TTL_MS, waitMs, signal }) {
+  using wait = new Wait(name, waitMs, signal);
+  // A longer pause than a third of the lease's time would risk the place in the queue.
+  const waiting = { silenceMs: ttlMs / 2, pauseMsMax: ttlMs / 3, signal: wait.signal };
+  const renewing = { silenceMs: ttlMs / 6, pauseMsMax: PAUSE_MS };
   for (;;) {
-    const done = await withLease(transport, ttlMs, signal, async (lease) => {
+    const done = await withLease(transport, ttlMs, wait.signal, async (lease) => {
       const path = `/v1/${kind}s/${encodeURIComponent(name)}?lease=${lease}`;
       const put = (query, options) =>
         transport.repeat("PUT", path + query, { body: { value }, ...options });
-      const reply = await turn(() => put("&block=true", { silenceMs: ttlMs / 2, signal }));
+      const reply = await turn((query) => put(query, waiting), wait);
       if (!reply) return null;
-      const renew = (until) => put("", { silenceMs: ttlMs / 6, signal: until });
+      wait.end();
+      const renew = (until) => put("", { ...renewing, signal: until });
       return { result: await whileHeld(reply, renew, work, { name, lease, ttlMs, signal }) };
     });
     if (done) return done.result;
   }
 }
 
+/** A wait for a lock. Its `signal` aborts with the caller's, or with `timeout` after `waitMs`. */
+class Wait {
+  #began = performance.now();
+  #expired = new AbortController();
+  #name;
+  #waitMs;
+  #timer;
+
+  constructor(name, waitMs, signal) {
+    [this.#name, this.#waitMs] = [name, waitMs];
+    this.signal = AbortSignal.any(signal ? [signal, this.#expired.signal] : [this.#expired.signal]);
+    this.limit(FIRST_REPLY_MS);
+  }
+
+  /** Lets the wait last for `waitMs` from its beginning, or for `minMs` if that is more. */
+  limit(minMs = 0) {
+    if (this.#waitMs === undefined) return;
+    this.end();
+    const why = `${this.#name} was not acquired within ${this.#waitMs} ms`;
+    const ms = this.#began + Math.max(this.#waitMs, minMs) - performance.now();
+    this.#timer = setTimeout(() => this.#expired.abort(failure("timeout", why)), Math.max(0, ms));
+  }
+
+  end() {
+    clearTimeout(this.#timer);
+  }
+
+  [Symbol.dispose]() {
+    this.end();
+  }
+}
+
 /** The reply that grants the lock with enough time left to renew it; null if the lease ends. */
-async function turn(ask) {
-  for (;;) {
-    const reply = await ask();
+async function turn(ask, wait) {
+  for (let query = ""; ; query = "&block=true") {
+    const reply = await ask(query);
     if (reply.body.error === "lease_not_found") return null;
-    if (reply.status !== 423 && leftMs(reply) > bodyOf(reply).valid_ms / 2) return reply;
+    if (reply.body.error === "waiting") wait.limit();
+    else if (bodyOf(reply).valid_ms / 2 < leftMs(reply)) return reply;
   }
 }
 

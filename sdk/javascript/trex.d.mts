@@ -1,4 +1,28 @@
 // The types of trex.mjs. An error from a listener has the response's `error` field as its `code`.
+// A bad argument or option has the code `invalid`, and an undefined option means the default.
+
+export interface Entry {
+  value: string;
+  /** The slot in which the value was written. */
+  slot: number;
+}
+
+export interface ReadOptions {
+  /** Also answer from a listener that started during an outage of the voters. */
+  stale?: boolean;
+  /** Ends the call. Without it, a read is repeated until a listener responds. */
+  signal?: AbortSignal;
+}
+
+export interface WriteOptions {
+  /**
+   * Throw `precondition_failed` unless the key was last written in this slot. With 0, the key must
+   * not exist.
+   */
+  ifSlot?: number;
+  /** Ends the call, with `outcome_unknown` if the write may have been applied. */
+  signal?: AbortSignal;
+}
 
 export interface Held {
   /** The fencing token, which is larger than that of every earlier holder. */
@@ -14,12 +38,21 @@ export interface Held {
 export interface LockOptions {
   /** The time from a holder's death until the lock is free. Default: 10,000. */
   ttlMs?: number;
+  /**
+   * Throw `timeout` after waiting this long. It never ends the work. The cluster always gets 2 s for
+   * its first response, so 0 acquires a lock only if it is free. Default: no limit.
+   */
+  waitMs?: number;
   /** Ends the wait, or asks the work to stop. The lock is kept until the work has returned. */
   signal?: AbortSignal;
 }
 
 export interface Fields {
   address?: string;
+  /** The registration fails unless the id belongs to this ring. */
+  ring?: string;
+  /** Get no requests while failing, even if most of the ring fails. Use it for a primary. */
+  strict?: boolean;
   zone?: string;
   weight?: number;
   attributes?: Record<string, string>;
@@ -30,9 +63,9 @@ export interface Fields {
 export interface RegisterOptions {
   /** The time from a server's death until it is out of service. Default: 10,000. */
   ttlMs?: number;
-  /** The pause between two checks. Default: 1,000. At most a sixth of `ttlMs` is used. */
+  /** The pause between two checks, at most a sixth of `ttlMs`. Default: 1,000, or that sixth. */
   intervalMs?: number;
-  /** A longer check fails. Default: 1,250. At most a sixth of `ttlMs` is used. */
+  /** A longer check fails. At most a sixth of `ttlMs`. Default: 1,250, or that sixth. */
   timeoutMs?: number;
   /** The member is failing after this many failed checks in a row. Default: 3. */
   failures?: number;
@@ -41,6 +74,9 @@ export interface RegisterOptions {
   /** Takes the member out of service. `register` returns when the server can stop. */
   signal?: AbortSignal;
 }
+
+/** Only true, undefined and a response that is `ok` pass a check. */
+export type Health = boolean | void | { ok: boolean };
 
 export interface Picked {
   id: string;
@@ -78,10 +114,19 @@ export interface Changes {
 
 export class Listener {
   /**
-   * Each address is unix:PATH or a URL. When a listener fails, the client moves on to the next.
-   * For https, `credentials` is a directory from `trex cert issue`.
+   * Each address is unix:PATH, such as the agent's socket, or a listener's URL. When one fails, the
+   * client moves on to the next. For https, `credentials` is a directory from `trex cert issue`.
    */
   constructor(addresses: string | string[], credentials?: string);
+
+  /** A key from the listener's memory, or null. It throws `not_text` for a binary value. */
+  get(key: string, options?: ReadOptions): Promise<Entry | null>;
+
+  /** Stores `text` as it is, and returns its slot. It fails as a write with `ask` does. */
+  put(key: string, text: string, options?: WriteOptions): Promise<number>;
+
+  /** Removes a key, and returns false if there was none. It fails as a write with `ask` does. */
+  delete(key: string, options?: WriteOptions): Promise<boolean>;
 
   /**
    * Waits for the lock, runs `work`, and releases the lock. If the lock was lost meanwhile, it
@@ -93,7 +138,7 @@ export class Listener {
     options?: LockOptions & { value?: string },
   ): Promise<T>;
 
-  /** As `lock`, for the lead in an election. Others read `value` at GET /v1/elections/NAME. */
+  /** As `lock`, for the lead in an election. Others read `value` with `leader`. */
   elect<T>(
     name: string,
     value: string,
@@ -101,24 +146,31 @@ export class Listener {
     options?: LockOptions,
   ): Promise<T>;
 
+  /** The value and fencing token of the election's leader, or null if there is none. */
+  leader(
+    name: string,
+    options?: { signal?: AbortSignal },
+  ): Promise<{ value: string; token: number } | null>;
+
   /**
-   * Keeps a member registered. `check` fails if it throws, returns false or times out. While
+   * Keeps a member registered. `check` also fails if it throws or times out. A `strict` member whose
+   * check returns false, or a response that is not `ok`, is a standby, of which no tool warns. While
    * another process has the id, this waits. It throws `not_found` if the member is removed.
    */
   register(
     id: string,
     fields: Fields,
-    check?: (signal: AbortSignal) => unknown,
+    check?: (signal: AbortSignal) => Health | Promise<Health>,
     options?: RegisterOptions,
   ): Promise<void>;
 
   /** The member to send a request for `key` to, or null if no member serves. */
-  pick(key: string, options?: { ring?: string; signal?: AbortSignal }): Promise<Picked | null>;
+  pick(key: string, options?: ReadOptions & { ring?: string }): Promise<Picked | null>;
 
   /** The keys with `prefix`, or the items of another `kind`, and then each change without a gap. */
   watch(
     prefix: string,
-    options?: { kind?: Kind; since?: number; signal?: AbortSignal },
+    options?: ReadOptions & { kind?: Kind; since?: number },
   ): AsyncGenerator<Changes, void>;
 
   /** As `watch`, for any query of /v1/changes. */
@@ -128,8 +180,15 @@ export class Listener {
   follow(name?: string): AsyncGenerator<Ring, void>;
 
   /**
-   * Sends any request, with `body` as JSON, and repeats it until the cluster has responded. A write
-   * is applied at most once. If that may or may not have happened, it throws `outcome_unknown`.
+   * Sends any request, with `body` as JSON. A GET is repeated until a listener responds. Anything
+   * else is a write, which is tried for 50 s and applied at most once. It throws `unavailable` if
+   * it could not be applied, and `outcome_unknown` if it may have been.
    */
-  ask(method: string, path: string, body?: unknown, headers?: Record<string, string>): Promise<any>;
+  ask(
+    method: string,
+    path: string,
+    body?: unknown,
+    headers?: Record<string, string>,
+    signal?: AbortSignal,
+  ): Promise<any>;
 }

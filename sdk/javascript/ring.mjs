@@ -1,5 +1,5 @@
-// Routes keys as Python's `pick` does, in plain JavaScript (Node 26 or later). The formula is in
-// docs/http.md. Tokens have 64 bits, so they are BigInts: a Number would round them.
+// Routes keys as Python's `pick` does. The formula is in docs/http-clients.md.
+// Tokens have 64 bits, so they are BigInts: a Number would round them.
 
 import { createHash } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
@@ -42,7 +42,7 @@ export class Ring {
   #serving;
 
   /** `answer` is from /v1/ring/members. The `earlier` ring only saves time. */
-  constructor(answer, earlier = undefined) {
+  constructor(answer, earlier) {
     this.slot = answer.as_of;
     this.members = new Map(answer.members.map((member) => [member.id, member]));
     this.#serving = answer.members.filter((member) => member.serves);

@@ -1,0 +1,3 @@
+module trex-paxos/trex
+
+go 1.26

@@ -1,0 +1,198 @@
+// Package trex uses a TRex cluster through the agent on this machine, or through listeners: keys,
+// locks, elections, registration and routing.
+//
+// Every call ends when its context is done. Until then, a read is repeated until a listener
+// responds. Options may be nil, and a zero field means the default.
+package trex
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"time"
+	"unicode/utf8"
+)
+
+// Error is a failure that a program can match by its Code, with [errors.Is] or [errors.AsType].
+// An error from a listener has the response's "error" field as its Code.
+type Error struct {
+	Code    string `json:"error"`
+	Message string `json:"message"`
+}
+
+func (e *Error) Error() string { return e.Message }
+
+// Is reports whether target is an *Error with the same Code.
+func (e *Error) Is(target error) bool {
+	other, ok := target.(*Error)
+	return ok && other.Code == e.Code
+}
+
+// The errors that a program is most likely to handle.
+var (
+	ErrInvalid            = &Error{"invalid", "an argument is invalid"}
+	ErrLost               = &Error{"lost", "the lock may belong to another client now"}
+	ErrNotFound           = &Error{"not_found", "it does not exist"}
+	ErrOutcomeUnknown     = &Error{"outcome_unknown", "the write may have been applied"}
+	ErrPreconditionFailed = &Error{"precondition_failed", "the key is not as IfSlot requires"}
+	ErrTimeout            = &Error{"timeout", "the lock was not acquired in time"}
+	ErrUnavailable        = &Error{"unavailable", "the write was not applied"}
+)
+
+// because returns an error with the same Code and another message.
+func (e *Error) because(format string, values ...any) *Error {
+	return &Error{e.Code, fmt.Sprintf(format, values...)}
+}
+
+// Entry is the value of a key, which may be binary, and the slot in which it was written.
+type Entry struct {
+	Value string
+	Slot  int64
+}
+
+// UnmarshalJSON reads an entry as the HTTP API sends it.
+func (e *Entry) UnmarshalJSON(data []byte) error {
+	var sent struct {
+		Value  string
+		Binary []byte `json:"value_base64"`
+		Slot   int64
+	}
+	err := json.Unmarshal(data, &sent)
+	*e = Entry{cmp.Or(sent.Value, string(sent.Binary)), sent.Slot}
+	return err
+}
+
+// GetOptions are the options of [Client.Get].
+type GetOptions struct {
+	// Stale also accepts an answer from a listener that started during an outage of the voters.
+	Stale bool
+}
+
+// Get reads a key from the listener's memory. It returns nil if the key does not exist.
+func (c *Client) Get(ctx context.Context, key string, options *GetOptions) (*Entry, error) {
+	var entry *Entry
+	err := c.read(ctx, "/v1/config/"+url.PathEscape(key), url.Values{}, orZero(options).Stale, &entry)
+	if errors.Is(err, ErrNotFound) {
+		return nil, nil
+	}
+	return entry, err
+}
+
+// WriteOptions are the options of [Client.Put] and [Client.Delete].
+type WriteOptions struct {
+	// IfSlot fails the write with [ErrPreconditionFailed] unless the key was last written in this
+	// slot. With 0, the key must not exist.
+	IfSlot *int64
+}
+
+// Put stores value as it is, and returns its slot. It fails as a write with [Client.Do] does.
+func (c *Client) Put(ctx context.Context, key, value string, options *WriteOptions) (int64, error) {
+	return c.change(ctx, key, object{"put": object{"key": key, "value_base64": []byte(value)}}, options)
+}
+
+// Delete removes a key, and returns false if there was none. It fails as a write with [Client.Do]
+// does.
+func (c *Client) Delete(ctx context.Context, key string, options *WriteOptions) (bool, error) {
+	_, err := c.change(ctx, key, object{"delete": object{"key": key}}, options)
+	if errors.Is(err, ErrNotFound) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// change sends a transaction, which is a POST, because proxies repeat a PUT or DELETE.
+func (c *Client) change(ctx context.Context, key string, operation object, options *WriteOptions) (int64, error) {
+	if !utf8.ValidString(key) { // JSON would turn it into another key
+		return 0, ErrInvalid.because("the key %q is not UTF-8", key)
+	}
+	txn, ifSlot := object{"then": []object{operation}}, orZero(options).IfSlot
+	if ifSlot != nil {
+		if *ifSlot < 0 {
+			return 0, ErrInvalid.because("IfSlot must be at least 0, not %d", *ifSlot)
+		}
+		txn["compare"] = []object{{"config": key, "slot": *ifSlot}}
+	}
+	var rows [1]struct { // the first row is that of the comparison
+		Result bool
+		Slot   int64
+	}
+	switch err := c.Do(ctx, "POST", "/v1/txn", txn, &rows); {
+	case err != nil:
+		return 0, err
+	case rows[0].Result:
+		return rows[0].Slot, nil
+	case orZero(ifSlot) == 0:
+		return 0, ErrPreconditionFailed.because("%s exists. Nothing was changed", key)
+	}
+	return 0, ErrPreconditionFailed.because("%s is missing, or was not last written in slot %d. Nothing was changed", key, *ifSlot)
+}
+
+// Leader is the value and the fencing token of an election's leader.
+type Leader struct {
+	Value string
+	Token int64
+}
+
+// Leader returns the leader of an election, or nil if there is none.
+func (c *Client) Leader(ctx context.Context, name string) (*Leader, error) {
+	var answer struct{ Holders [1]*Leader }
+	err := c.read(ctx, "/v1/elections/"+url.PathEscape(name), url.Values{}, false, &answer)
+	return answer.Holders[0], err
+}
+
+// Picked is the member to send a request to.
+type Picked struct {
+	ID, Address, Zone string
+	// SurelyServes is false if the member is down, and was picked because most of its ring is too.
+	SurelyServes bool `json:"surely_serves"`
+	// StandsIn is true if the key's first owner was skipped.
+	StandsIn bool `json:"stands_in"`
+}
+
+// PickOptions are the options of [Client.Pick].
+type PickOptions struct {
+	// Ring is the name of the ring. Default: "default".
+	Ring string
+	// Stale is as in [GetOptions].
+	Stale bool
+}
+
+// Pick returns the member to send a request for key to, or nil if no member serves.
+func (c *Client) Pick(ctx context.Context, key string, options *PickOptions) (*Picked, error) {
+	o := orZero(options)
+	var answer struct{ Picks [1]*Picked }
+	err := c.read(ctx, "/v1/ring/pick", url.Values{"key": {key}, "ring": {cmp.Or(o.Ring, "default")}}, o.Stale, &answer)
+	return answer.Picks[0], err
+}
+
+// Do sends any request with body as JSON, and decodes the response into result. Both may be nil.
+//
+// Anything but a GET is a write, which is tried for 50 s and applied at most once. It fails with
+// [ErrUnavailable] if it could not be applied, and with [ErrOutcomeUnknown] if it may have been.
+func (c *Client) Do(ctx context.Context, method, path string, body, result any) error {
+	send := c.write
+	if method == "GET" {
+		send = c.repeat
+	}
+	// A request waits for 30 s by default.
+	return send(ctx, request{method: method, path: path, body: body, silence: time.Minute}).decode(result)
+}
+
+func (c *Client) read(ctx context.Context, path string, query url.Values, stale bool, result any) error {
+	query.Set("wait", "2s")
+	return c.repeat(ctx, request{method: "GET", path: withQuery(path, query, stale), silence: 3 * time.Second}).decode(result)
+}
+
+func withQuery(path string, query url.Values, stale bool) string {
+	if stale {
+		query.Set("read", "stale")
+	}
+	return path + "?" + query.Encode()
+}
+
+type object = map[string]any
+
+func orZero[T any](pointer *T) T { return *cmp.Or(pointer, new(T)) }

@@ -1,0 +1,124 @@
+// A client of TRex's HTTP API. trex.d.mts has its types, and describes each method.
+
+import { isDeepStrictEqual } from "node:util";
+import { STREAM_MS, events } from "./events.mjs";
+import { hold } from "./lock.mjs";
+import { allow, demand } from "./options.mjs";
+import { register } from "./register.mjs";
+import { Ring } from "./ring.mjs";
+import { Transport, bodyOf, failure } from "./transport.mjs";
+import { ASK_MS, write } from "./write.mjs";
+
+const READ_MS = 3000; // a listener that is silent for longer than a read's `wait` has failed
+
+export class Listener {
+  #transport;
+
+  constructor(addresses, credentials) {
+    this.#transport = new Transport([addresses].flat(), credentials);
+  }
+
+  async get(key, options = {}) {
+    demand({ key });
+    const reply = await this.#read(`/v1/config/${encodeURIComponent(key)}`, {}, allow(options, "stale", "signal"));
+    if (reply.body.error === "not_found") return null;
+    const { value, slot } = bodyOf(reply);
+    if (value === null) throw failure("not_text", `The value of ${key} is not UTF-8. Read its value_base64 with ask()`);
+    return { value, slot };
+  }
+
+  async put(key, text, options = {}) {
+    demand({ key, text });
+    return this.#change(key, { put: { key, value: text } }, options);
+  }
+
+  async delete(key, options = {}) {
+    demand({ key });
+    try {
+      await this.#change(key, { delete: { key } }, options);
+      return true;
+    } catch (error) {
+      if (error.code === "not_found") return false;
+      throw error;
+    }
+  }
+
+  async *watch(prefix, options = {}) {
+    demand({ prefix });
+    const { kind = "config", since, stale, signal } = allow(options, "kind", "since", "stale", "signal");
+    yield* this.events(queryOf({ kind, prefix }, stale), since, signal);
+  }
+
+  async lock(name, work, options = {}) {
+    demand({ name, work });
+    return hold(this.#transport, "lock", name, work, allow(options, "value", "ttlMs", "waitMs", "signal"));
+  }
+
+  async elect(name, value, work, options = {}) {
+    demand({ name, value, work });
+    return hold(this.#transport, "election", name, work, { ...allow(options, "ttlMs", "waitMs", "signal"), value });
+  }
+
+  async leader(name, options = {}) {
+    demand({ name });
+    const reply = await this.#read(`/v1/elections/${encodeURIComponent(name)}`, {}, allow(options, "signal"));
+    const [leader] = bodyOf(reply).holders;
+    return leader ? { value: leader.value, token: leader.token } : null;
+  }
+
+  async register(id, fields, check = () => true, options = {}) {
+    demand({ id, fields, check });
+    allow(options, "ttlMs", "intervalMs", "timeoutMs", "failures", "lingerMs", "signal");
+    return register(this.#transport, id, fields, check, options);
+  }
+
+  async pick(key, options = {}) {
+    const { ring = "default" } = allow(options, "ring", "stale", "signal");
+    demand({ key });
+    const pick = bodyOf(await this.#read("/v1/ring/pick", { ring, key }, options));
+    return pick.id === null ? null : pick;
+  }
+
+  async ask(method, path, body, headers, signal) {
+    const options = { headers, body, silenceMs: ASK_MS, signal };
+    if (method !== "GET") return write(this.#transport, method, path, options);
+    return bodyOf(await this.#transport.repeat(method, path, options));
+  }
+
+  async *follow(name = "default") {
+    let slot = 0;
+    let known, ring;
+    for (;;) {
+      // The response comes as soon as the ring has changed after `slot`, or else after the wait.
+      const path = `/v1/ring/members?ring=${encodeURIComponent(name)}&after=${slot}&wait=15s`;
+      const answer = bodyOf(await this.#transport.repeat("GET", path, { silenceMs: STREAM_MS }));
+      const { as_of, ...content } = answer;
+      slot = as_of;
+      if (isDeepStrictEqual(content, known)) continue;
+      known = content;
+      ring = new Ring(answer, ring);
+      yield ring;
+    }
+  }
+
+  events(query, since = 0, signal) {
+    return events(this.#transport, query, since, signal);
+  }
+
+  #read(path, parameters, { stale, signal }) {
+    const query = queryOf({ ...parameters, wait: "2s" }, stale);
+    return this.#transport.repeat("GET", `${path}?${query}`, { silenceMs: READ_MS, signal });
+  }
+
+  /** Changes `key`, and returns the slot. It is a POST, because proxies repeat a PUT or DELETE. */
+  async #change(key, operation, options) {
+    const { ifSlot, signal } = allow(options, "ifSlot", "signal");
+    const body = { compare: ifSlot === undefined ? [] : [{ config: key, slot: ifSlot }], then: [operation] };
+    const [{ result, slot }] = await write(this.#transport, "POST", "/v1/txn", { body, signal });
+    if (result) return slot;
+    const why = ifSlot ? `is missing, or was not last written in slot ${ifSlot}` : "exists";
+    throw failure("precondition_failed", `${key} ${why}. Nothing was changed`);
+  }
+}
+
+const queryOf = (parameters, stale) => new URLSearchParams(stale ? { ...parameters, read: "stale" } : parameters);
