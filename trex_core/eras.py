@@ -54,8 +54,26 @@ Existing logs depend on this number, so it must never change.
 
 assert WINDOW_SLOTS_MAX <= ERA_SLOTS, "a leader must know who votes on what it proposes"
 
+GENERATION_BITS: Final = 16
+"""The low bits of an era's number count the changes of voters. The others name a recovery."""
+GENERATION_SLOTS: Final = 1 << 20
+"""A recovery's slot is its generation times this number."""
+
 _ERA: Final = Kind.ERA
 _decoder: Final = msgspec.msgpack.Decoder(EraChange)
+
+
+def generation_of(eras: Eras | None) -> int:
+    """The generation of the newest recovery that ``eras`` follow (IP1); 0 if there was none."""
+    return 0 if eras is None else eras.now.number >> GENERATION_BITS
+
+
+def is_dormant(eras: Eras | None) -> bool:
+    """True from a recovery until an admin's first change of the voters has taken effect (IP10).
+    Until then, the era's ``slot`` is the last slot of the data that was recovered."""
+    if eras is None or not (generation := generation_of(eras)):
+        return False
+    return eras.now.slot < eras.now.first == generation * GENERATION_SLOTS + 1
 
 
 def first_eras(genesis: Genesis) -> Eras:

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.chain import genesis_of
-from trex_paxos.core.eras import eras_after
+from trex_paxos.core.eras import GENERATION_SLOTS, eras_after
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, TooOld, service_machine
 from trex_paxos.core.metadata.calls import is_service, split_state
@@ -107,11 +107,16 @@ class Merged(msgspec.Struct, frozen=True):
     salvaged: tuple[int, ...]
     voters: tuple[int, ...]
     machine: str
+    clock: int = 0
 
     @property
     def first_slot(self) -> int:
         """The slot at which the restored cluster starts."""
-        return first_slot_after(self.last_slot)
+        return max(self.clock, first_slot_after(self.last_slot))
+
+    def at(self, clock: int) -> Merged:
+        """The same data, for a cluster that starts no lower than the clock's slot."""
+        return msgspec.structs.replace(self, clock=clock)
 
     def after(self, slot: int) -> Merged:
         """The same data, for a cluster that must also start above ``slot``. A backup cannot know
@@ -126,11 +131,13 @@ def first_slot_after(last_slot: int) -> int:
 
 
 def slot_of_clock(now_s: float) -> int:
-    """A slot that rises by LIFE_SLOTS each hour. A cluster that is restored above it repeats no
-    slot of a restore in an earlier hour, even from the same backup. Returns 0 for a clock that is
-    so far ahead that it would use up the slots."""
-    slot = max(0, int(now_s - _CLOCK_START_S) // 3600) * LIFE_SLOTS
-    return slot if first_slot_after(slot) <= AFTER_SLOT_MAX else 0
+    """A slot that rises by LIFE_SLOTS each hour, which is faster than any cluster commits. So it is
+    above all slots of a cluster that was restored or recovered at the clock's slot earlier (IP1).
+    Returns 0 for a clock that is before 2026, or so far ahead that it would use up the slots."""
+    # One hour more, because 0.14.0 restored at the end of the current hour.
+    slot = int((now_s - _CLOCK_START_S + 3600) * LIFE_SLOTS / 3600)
+    slot -= slot % GENERATION_SLOTS
+    return slot if LIFE_SLOTS <= slot <= AFTER_SLOT_MAX else 0
 
 
 class SeedError(ValueError, BaseTrexError):

@@ -444,7 +444,8 @@ def _voter(vitals: VoterVitals, silent_ms: int) -> Iterator[Check]:
     )
     yield Check("commits", why if waits.commit_ms > STALL_MS else "")
     has_quorum = 0 <= age_ms <= QUORUM_MS
-    yield Check("vote", "" if vitals.votes else _why_no_vote(status, has_quorum=has_quorum))
+    votes = vitals.votes and status.dormancy is None
+    yield Check("vote", "" if votes else _why_no_vote(status, has_quorum=has_quorum))
     behind = f"it is missing {vitals.lacks:,} slots of the log, and is fetching them"
     yield Check("log", behind if vitals.lacks > BEHIND_SLOTS else "")
     full = f"its disk is full: {status.free_bytes >> 20} MiB are free. It accepts no writes"
@@ -459,6 +460,10 @@ def _voter(vitals: VoterVitals, silent_ms: int) -> Iterator[Check]:
 
 
 def _why_no_vote(status: Status, *, has_quorum: bool) -> str:
+    if status.dormancy is not None:
+        return (
+            "it is dormant: it holds a recovery that is not in use. `trex status` says what to do"
+        )
     if status.eras is not None and status.voter not in status.eras.now.voters:
         seat = status.seat
         address = with_port(seat.host, seat.client_port) if seat else "HOST:PORT"

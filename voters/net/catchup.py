@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, aclosing, nullcontext, suppress
 from functools import partial
 from typing import Final, TypeVar
 
@@ -55,7 +56,8 @@ async def _ask(link: CatchupLink, request: CatchupMessage) -> CatchupMessage:
 
 class VoterCatchup:
     """Runs the catch-up requests of ``paxos``, and passes the results to ``learn`` and
-    ``install``. ``genesis`` returns the voter's first slot, if it has that."""
+    ``install``. ``genesis`` returns the voter's first slot, if it has that. A downloaded snapshot
+    is made durable inside the block of ``leaving_for``, which may raise ``OSError``."""
 
     def __init__(
         self,
@@ -66,6 +68,7 @@ class VoterCatchup:
         learn: Callable[[Event], None],
         install: Callable[[Snapshot], None],
         genesis: Callable[[], Genesis | None] = lambda: None,
+        leaving_for: Callable[[Snapshot], AbstractAsyncContextManager[object]] = nullcontext,
     ) -> None:
         self._seats = seats
         self._identity = identity
@@ -74,6 +77,7 @@ class VoterCatchup:
         self._learn = learn
         self._install = install
         self._genesis = genesis
+        self._leaving_for = leaving_for
         self._refused: tuple[bytes, str] | None = None
         """The hash chain of the last snapshot of another history, and why it was refused."""
         self._wanted: tuple[int, int] | None = None
@@ -91,6 +95,18 @@ class VoterCatchup:
         """
         self._wanted = (voter, first)
         self._asked.set()
+
+    async def has_slots(self, voter: int, first: int) -> bool:
+        """True if the archive of ``voter`` offers the log from slot ``first`` on. That voter is
+        probably down, so this has its own connection, which delays no catch-up, and logs nothing.
+        """
+        with suppress(OSError, FrameError, ConfigError):
+            async with aclosing(await self._open(voter)) as link:
+                name = f"voter {self._identity.sender}"
+                match await _ask(link, CatchupRequest(name, first, bytes_max=1)):
+                    case SnapshotOffer() | CatchupEntries(values=[_, *_]):
+                        return True
+        return False
 
     def revoke(self, serials: frozenset[str]) -> None:
         """Reject everything from holders of these certificates from now on. The certificate is the
@@ -195,13 +211,16 @@ class VoterCatchup:
     async def _connect(self, voter: int) -> CatchupLink:
         if self._link is None or self._linked_voter != voter:
             self._hang_up()
-            places = [(seat.host, seat.archive_port) for seat in self._seats.where(voter)]
-            if not places:
-                raise ConfigError("its address is not known")
-            check = partial(self._why_rejected, voter)
-            self._link = await CatchupLink.open(places, self._credentials, self._identity, check)
+            self._link = await self._open(voter)
             self._linked_voter = voter
         return self._link
+
+    async def _open(self, voter: int) -> CatchupLink:
+        places = [(seat.host, seat.archive_port) for seat in self._seats.where(voter)]
+        if not places:
+            raise ConfigError("its address is not known")
+        check = partial(self._why_rejected, voter)
+        return await CatchupLink.open(places, self._credentials, self._identity, check)
 
     def _why_rejected(self, voter: int, holder: Holder) -> str:
         if holder.serial in self.revoked:
@@ -241,7 +260,14 @@ class VoterCatchup:
                 raise
         self._download = None
         try:
-            return await asyncio.to_thread(download.finish, self._genesis())
+            snapshot = await asyncio.to_thread(download.verify, self._genesis())
         except OtherHistoryError as error:
             self._refused = offer.chain, str(error)
             raise
+        try:
+            async with self._leaving_for(snapshot):
+                await asyncio.to_thread(download.finish, snapshot)
+        except OSError:
+            await asyncio.to_thread(download.abort)
+            raise
+        return snapshot

@@ -434,6 +434,8 @@ class VoterHooks(NamedTuple):
     not kept, and False if too many requests are waiting."""
     followed: Callable[[], int] = int
     """Returns the leader if this voter keeps up with one, and else 0."""
+    is_dormant: Callable[[], bool] = bool
+    """Returns whether this voter serves only status requests and changes of the voters."""
 
 
 class ClientServer(FrameServer):
@@ -684,6 +686,7 @@ class ClientServer(FrameServer):
         voters = self.hooks.voters() if grant.role == "voter" else ()
         divert = self.hooks.divert
         may_stray = self.machine.name == OWN_MACHINE and not client.compares_machines
+        may_stray |= self.hooks.is_dormant()
         if client in self.guests:
             requests = self._of_guest(client, requests)
         if grant.read_prefixes:
@@ -790,6 +793,9 @@ class ClientServer(FrameServer):
         request was refused. An older client of the metadata does not know that the machine is a
         user's.
         """
+        if self.hooks.is_dormant() and type(request) not in (StatusRequest, VoterRequest):  # IP10
+            client.reply(Refusal(request.id, RefusalReason.NO_QUORUM, 0, "it is dormant"))
+            return True
         match request:
             case StatusRequest(compares=True):
                 client.compares_machines = True

@@ -31,7 +31,7 @@ from trex_paxos.core.replica import name_of
 from trex_paxos.core.seed import SeedTail, encode_seed, machine_of
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, Snapshot, SnapshotError, encode_snapshot
-from trex_paxos.core.wire.messages import SNAPSHOT_SLOTS
+from trex_paxos.core.wire.messages import SNAPSHOT_SLOTS, decode_values
 from trex_paxos.runtime.system.durable import write_whole
 from trex_paxos.runtime.system.files import write_file
 from trex_paxos.runtime.system.paths import exists, is_dir
@@ -58,7 +58,8 @@ class Salvaged(msgspec.Struct, frozen=True):
     above that slot, and the damage of each newer snapshot that could not be used. ``doubt`` says
     why the saved state may differ from the voter's; "" if nothing suggests that. ``warning``
     describes damage in a part of the journal that was not needed. ``other_voters`` lists the
-    cluster's voters if this disk is not one of them, and is otherwise empty.
+    cluster's voters if this disk is not one of them, and is otherwise empty. ``time_ms`` is when
+    the newest value after the snapshot was proposed; 0 if there is none.
     """
 
     fixed: int
@@ -67,6 +68,7 @@ class Salvaged(msgspec.Struct, frozen=True):
     doubt: str = ""
     warning: str = ""
     other_voters: tuple[int, ...] = ()
+    time_ms: int = 0
 
 
 def salvage(
@@ -88,37 +90,61 @@ def salvage(
     what ``ReplayCheck.require_accepted`` raises,
     and whatever the state machine raises.
     """
+    with stopped(paths.journal):
+        pieces, found = read_disk(
+            cluster,
+            voter,
+            paths,
+            machine,
+            accept_new_results=accept_new_results,
+            accept_edited_commands=accept_edited_commands,
+        )
+    write_file(out, pieces, write_whole)
+    return found
+
+
+def read_disk(
+    cluster: ClusterConfig,
+    voter: int,
+    paths: VoterPaths,
+    machine: Machine | None = None,
+    *,
+    accept_new_results: bool = False,
+    accept_edited_commands: bool = False,
+) -> tuple[Iterable[bytes], Salvaged]:
+    """As :func:`salvage`, but returns the seed's bytes too, instead of writing them. The caller
+    must keep the voter :func:`stopped`."""
     state = first_state(cluster.cluster_id_bytes)
     nothing = Snapshot(0, state.chain, NOT_FORMED, NO_SESSIONS, b"")
     fixed: list[bytes] = []
-    with _stopped(paths.journal):
-        snapshot, damaged = _newest(paths.snapshots)
-        if snapshot is not None:
-            state = msgspec.structs.replace(
-                state,
-                fixed=snapshot.slot,
-                chain=snapshot.chain,
-                genesis=snapshot.formed,
-                eras=snapshot.eras,
-            )
-        chains = deque([(state.fixed, state.chain)], maxlen=CHAINS_MAX)
-        try:
-            survey, warning = verify_all(cluster, voter, paths)
-            for after, runs in _replayed(survey, paths.journal, state):
-                state = after
-                for run in runs:
-                    fixed += run.values
-                    chains.extend(enumerate(run.chains, run.first))
-        except JournalError as error:
-            if snapshot is None:
-                raise
-            raise JournalError(
-                paths.snapshots / snapshot_name(snapshot.slot),
-                f"this snapshot is intact and contains everything up to slot {snapshot.slot}. "
-                "Pass it directly to `trex init --seed`. Later slots cannot be salvaged here: "
-                f"{error}",
-            ) from error
-        recorded = ResultFiles(paths.directory, survey.identity.incarnation)
+    snapshot, damaged = newest_snapshot(paths.snapshots)
+    if snapshot is not None:
+        state = msgspec.structs.replace(
+            state,
+            fixed=snapshot.slot,
+            chain=snapshot.chain,
+            genesis=snapshot.formed,
+            eras=snapshot.eras,
+        )
+    chains = deque([(state.fixed, state.chain)], maxlen=CHAINS_MAX)
+    try:
+        survey, warning = verify_all(cluster, voter, paths)
+        for after, runs in _replayed(survey, paths.journal, state):
+            state = after
+            for run in runs:
+                fixed += run.values
+                chains.extend(enumerate(run.chains, run.first))
+    except JournalError as error:
+        if snapshot is None:
+            raise
+        raise JournalError(
+            paths.snapshots / snapshot_name(snapshot.slot),
+            f"this snapshot is intact and contains everything up to slot {snapshot.slot}. "
+            "Pass it directly to `trex init --seed`, or to `trex-voter recover --seed` on another "
+            "disk. Later slots cannot be salvaged here: "
+            f"{error}",
+        ) from error
+    recorded = ResultFiles(paths.directory, survey.identity.incarnation)
     if machine is not None and (lost := lost_record(state, recorded)):
         state, (run,) = replay(state, lost)
         fixed += run.values
@@ -127,6 +153,7 @@ def salvage(
     name = read_machine(paths.directory, survey.identity.incarnation)
     accepted = [value for run in state.accepted for value in run.values]
     judged = name or _machine_of_data(base, fixed + accepted)
+    time_ms = max((value.time_ms for value in decode_values(fixed + accepted)), default=0)
     if machine is None and judged == METADATA:
         machine = MetadataMachine()
     pieces: Iterable[bytes] = encode_snapshot(
@@ -155,10 +182,10 @@ def salvage(
         tuple(fixed),
         results,
     )
-    write_file(out, encode_seed(pieces, tail), write_whole)
     era = state.eras and (state.eras.coming or state.eras.now)
     others = era.voters if era and not era.has(voter, survey.identity.incarnation) else ()
-    return Salvaged(state.fixed, len(accepted), damaged, doubt, warning, others)
+    found = Salvaged(state.fixed, len(accepted), damaged, doubt, warning, others, time_ms)
+    return encode_seed(pieces, tail), found
 
 
 def verify_all(cluster: ClusterConfig, voter: int, paths: VoterPaths) -> tuple[Survey, str]:
@@ -168,7 +195,7 @@ def verify_all(cluster: ClusterConfig, voter: int, paths: VoterPaths) -> tuple[S
     try:
         return verify(paths.journal, cluster.cluster_id_bytes, voter), ""
     except JournalError as error:
-        snapshot, _ = _newest(paths.snapshots)
+        snapshot, _ = newest_snapshot(paths.snapshots)
         if snapshot is None:
             raise
         found = verify(paths.journal, cluster.cluster_id_bytes, voter, snapshot.slot)
@@ -186,7 +213,7 @@ def explain_damage(error: JournalError, voter: int, paths: VoterPaths) -> str:
     text = str(error)
     if text.endswith(KEEP):
         try:
-            with _stopped(paths.journal):
+            with stopped(paths.journal):
                 pass
         except JournalError:
             return (
@@ -208,7 +235,7 @@ def _machine_of_data(base: Snapshot, values: list[bytes]) -> str:
 
 
 @contextmanager
-def _stopped(journal: Path) -> Iterator[None]:
+def stopped(journal: Path, lock: int = fcntl.LOCK_SH) -> Iterator[None]:
     """Keep the voter from starting during the block. Raises :class:`JournalError` at once if the
     voter is running.
     """
@@ -220,7 +247,7 @@ def _stopped(journal: Path) -> Iterator[None]:
                 continue
             locks.callback(os.close, fd)
             try:
-                fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                fcntl.flock(fd, lock | fcntl.LOCK_NB)
             except BlockingIOError as error:
                 raise JournalError(journal, "this voter is running. Stop it first") from error
             except OSError:
@@ -228,7 +255,7 @@ def _stopped(journal: Path) -> Iterator[None]:
         yield
 
 
-def _newest(directory: Path) -> tuple[Snapshot | None, tuple[str, ...]]:
+def newest_snapshot(directory: Path) -> tuple[Snapshot | None, tuple[str, ...]]:
     """The newest intact snapshot (None if there is none), and what is wrong with each newer
     snapshot.
     """

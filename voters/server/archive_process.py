@@ -68,6 +68,10 @@ class ArchiveChild(Supervisor):
         """Send the archive the name of the state machine, now and after each restart."""
         self._update(replace(self._settings, machine=name))
 
+    def serve_only(self, voters: tuple[int, ...] | None) -> None:
+        """Let the archive serve only these voters, or everybody if that is None."""
+        self._update(replace(self._settings, only=voters))
+
     def _update(self, settings: ArchiveSettings) -> None:
         if settings != self._settings:
             self._settings = settings

@@ -18,6 +18,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.dormancy import shown
 from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.core.monitoring.alarms import (
     LATE_LEASE_ADVICE,
@@ -27,7 +28,16 @@ from trex_paxos.core.monitoring.alarms import (
 )
 from trex_paxos.core.monitoring.certificates import SHORT_NAME_BYTES
 from trex_paxos.core.monitoring.vitals import JOURNAL_CORRUPT, Histogram, VoterVitals
-from trex_paxos.core.paxos.state import Candidate, Config, Leader, Polling, Role, State, voters_now
+from trex_paxos.core.paxos.state import (
+    Candidate,
+    Config,
+    Leader,
+    Polling,
+    Role,
+    State,
+    contiguous,
+    voters_now,
+)
 from trex_paxos.core.replica import name_of
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
@@ -36,6 +46,7 @@ from trex_paxos.core.wire.messages import (
     Divergence,
     FaultyListeners,
     Fingerprints,
+    GivenUp,
     Overflow,
     Overload,
     PeerView,
@@ -181,6 +192,7 @@ class StatusReporter:
         """True if a certificate or the clock keeps new clients from connecting."""
         self.is_archive_down = False
         self.overflow = Overflow()
+        self.given_up: tuple[GivenUp, ...] = ()
         self.certificates: Final = CertificateWatch()
         self._write_error = self._read_error = ""
         """Why the last snapshot failed, and why the last hash of the state failed."""
@@ -335,7 +347,8 @@ class StatusReporter:
                     voter in self.still_links,
                 )
             )
-        return Status(
+        unsettled = contiguous(state.accepted, state.fixed + 1, state.last_accepted)
+        status = Status(
             id=request_id,
             voter=config.voter,
             role=self._role(state),
@@ -404,7 +417,10 @@ class StatusReporter:
             stream_epochs=keys.stream.epochs if keys.stream else (),
             prunes_revoked=True,
             member_troubles=self._replica.member_watch.report().troubles,
+            given_up=self.given_up,
+            complete=state.fixed + len(unsettled),
         )
+        return shown(status)
 
     def vitals(
         self,
@@ -420,7 +436,8 @@ class StatusReporter:
         ``read_replicas`` are counts, and ``revoked`` says whether this voter's own certificate is
         revoked.
         """
-        if state.leader != NO_BALLOT:
+        status = self.status(state, now_s, 0)
+        if status.leader:
             alone = isinstance(state.role, Leader) and len(voters_now(self._config, state)) == 1
             age_s = 0.0 if alone else self._quorum_age_ms(state) / 1000
             self._quorum_s = max(self._quorum_s or 0.0, now_s - age_s)
@@ -428,7 +445,7 @@ class StatusReporter:
         return VoterVitals(
             at_s=time.monotonic(),
             pid=os.getpid(),
-            status=self.status(state, now_s, 0),
+            status=status,
             quorum_age_ms=-1 if known_s is None else int(1000 * (now_s - known_s)),
             votes=self._role(state) != "learner",
             leader_changes=self._leaders,

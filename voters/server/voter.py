@@ -124,6 +124,7 @@ from trex_paxos.voters.server.loop.sickness import Sickness
 from trex_paxos.voters.server.loop.waiters import TurnWaiters
 from trex_paxos.voters.server.missed_rights import MissedRights
 from trex_paxos.voters.server.publisher import Publisher, StreamScheduler
+from trex_paxos.voters.server.recoveries import Recoveries
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.requests import RequestDispatcher
 from trex_paxos.voters.server.snapshot_writer import LATE
@@ -263,6 +264,20 @@ class Voter(OwnClients):
             self.inject,
             self.install,
             lambda: self.state.genesis,
+            lambda snapshot: self._recoveries.leaving_for(snapshot),  # noqa: PLW0108 - made next
+        )
+        self._recoveries: Recoveries = Recoveries(
+            cluster=cluster,
+            state=lambda: self.state,
+            leads=lambda: self._leadership is not None,
+            replica=replica,
+            applying=self._applying,
+            catchup=self._catchup,
+            seats=self._seats,
+            report=self._report,
+            ask=self._ask_catchup,
+            changed=self._note_dormancy,
+            until=self.until,
         )
         self._transport = self._make_transport()
         self._gate = VoteGate(config, state, self._transport.is_sending)
@@ -292,7 +307,7 @@ class Voter(OwnClients):
 
     def _make_stream(self, signer: Signer) -> tuple[Publisher, StreamScheduler]:
         publisher = Publisher(
-            self._transport.publish,
+            self._send_to_listeners,
             self.count,
             self.cluster.stream.repair_bytes_per_s_max,
             self.cluster.stream.burst_datagrams,
@@ -309,6 +324,10 @@ class Voter(OwnClients):
             self._report,
             self._turns.schedule,
         )
+
+    def _send_to_listeners(self, body: bytes) -> None:
+        if not self._recoveries.is_dormant():  # IP10
+            self._transport.publish(body)
 
     def _make_clients(self) -> ClientServer:
         entry = self.cluster.voter(self._me)
@@ -328,6 +347,7 @@ class Voter(OwnClients):
             read_rules=lambda: self._rules.run(),  # noqa: PLW0108 - made after the server
             divert=divert,
             followed=self._missed.followed,
+            is_dormant=self._recoveries.is_dormant,
         )
         return ClientServer(
             self.identity, entry, self._credentials, names, self.count, self._seats.machine, hooks
@@ -380,6 +400,7 @@ class Voter(OwnClients):
             credentials=self._credentials,
             listener_pages=self._listener_pages,
             missed=self._missed,
+            recoveries=self._recoveries,
             replica=self.replica,
             report=self._report,
             roster=self._roster,
@@ -421,6 +442,7 @@ class Voter(OwnClients):
         self._enforce_rights()  # before the first message is read
         self._loop.add_reader(self._journal.wakeup_fd, self._on_synced)
         self._run_aside(self._catchup.run())
+        self._run_aside(self._recoveries.run())
         self._run_aside(self._revocations.keep_file())
         self._running = True
         self._turns.start()  # the event loop runs the first turn, too
@@ -747,6 +769,8 @@ class Voter(OwnClients):
         self._begin_round()
         while event := self._admin.go_on(self.state):
             self._fold_now(event)
+        if self._recoveries.is_dormant():
+            self._periodic.update_archive()  # an admin may have invited voters, or has left
 
     def _propose_and_apply(self) -> None:
         # A new cluster's first slot names the feature level to which its leader must raise it. So
@@ -861,6 +885,12 @@ class Voter(OwnClients):
             self._seats.use(after.eras)
             self._transport.use_seats()
             self._gate.hurry()  # sync now: new voters read the change from the journal
+            self._note_dormancy()
+
+    def _note_dormancy(self) -> None:
+        """Open or shut the archive at once. The next turn creates or drops the leadership."""
+        self._periodic.update_archive()
+        self._turns.schedule()
 
     def _ask_catchup(self, voter: int, first: int) -> None:
         """Start to fetch the log from ``voter``, from slot ``first`` on. While there is a backlog
@@ -953,7 +983,9 @@ class Voter(OwnClients):
 
     def _note_leadership(self) -> None:
         """Create or drop the :class:`Leadership`, to match the current role."""
-        role, leadership = self.state.role, self._leadership
+        # A dormant leader has none. So it times no lease, removes no member and logs no address.
+        role = None if self._recoveries.is_dormant() else self.state.role  # IP10
+        leadership = self._leadership
         ballot = role.ballot if isinstance(role, Leader) else None
         if ballot == (leadership.ballot if leadership is not None else None):
             return

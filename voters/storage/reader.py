@@ -313,6 +313,9 @@ class Cursor:
         if entry is None:
             return False
         match entry:
+            case SegmentHeader(fixed=fixed, chain=chain) if fixed > entry.last_slot:
+                # The voter has started from a snapshot beyond its journal, such as a recovery.
+                self._fold(InstallRecord(fixed, chain, entry.genesis))
             case SegmentHeader(fixed=fixed, chain=chain):
                 self._fold(FixedRecord(fixed, chain))
             case Batch(records=records):

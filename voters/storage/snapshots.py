@@ -149,8 +149,8 @@ class Snapshots:
 
 class Download:
     """A snapshot download in progress. ``add`` chunks in order until ``offset`` reaches the offered
-    size, then call ``finish``; or call ``abort``. The chunks may come from any voter that offers
-    the same slot and digest."""
+    size, then call ``verify`` and ``finish``; or call ``abort``. The chunks may come from any voter
+    that offers the same slot and digest."""
 
     def __init__(self, snapshots: Snapshots, path: Path, disk: Disk, offer: SnapshotOffer) -> None:
         self.offer = offer
@@ -179,10 +179,9 @@ class Download:
             raise
         self._digest.update(data)
 
-    def finish(self, genesis: Genesis | None = None) -> Snapshot:
-        """Verify the download, make the file durable under the final name, and return the snapshot.
-        If the download does not match the offer, or the voter's ``genesis``, delete the file and
-        raise :class:`SnapshotError`.
+    def verify(self, genesis: Genesis | None = None) -> Snapshot:
+        """Return the downloaded snapshot. If it does not match the offer, or the voter's
+        ``genesis``, delete the file and raise :class:`SnapshotError`.
         """
         try:
             if self._digest.digest() != self.offer.digest:
@@ -193,11 +192,18 @@ class Download:
                     "its slot or hash chain differs from the snapshot that was offered"
                 )
             snapshot.require_history(genesis)  # now, because a start loads any published file
+        except BaseException:
+            self.abort()
+            raise
+        return snapshot
+
+    def finish(self, snapshot: Snapshot) -> None:
+        """Make the file durable under its final name. ``snapshot`` is the result of ``verify``."""
+        try:
             self._writing.publish(self._snapshots.directory / snapshot_name(snapshot.slot))
         finally:
             self.abort()
         self._snapshots.on_downloaded(snapshot)
-        return snapshot
 
     def abort(self) -> None:
         """Delete the partial download. Safe to call at any time, and repeatedly."""

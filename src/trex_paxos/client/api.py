@@ -438,7 +438,9 @@ class Client(BaseClient):
     ) -> Eras:
         """Add and remove voters in a single change.
 
-        Returns the new :class:`Eras`, whose ``now.voters`` has the ids of the voters.
+        Returns the new :class:`Eras`, whose ``now.voters`` has the ids of the voters. After
+        ``trex-voter recover``, adding a majority puts the dormant recovery to use, which cannot be
+        undone.
 
         - ``add``: the ``HOST:PORT`` address of each new voter's client port.
         - ``remove``: the ids of the voters to remove. A voter that is both added and removed moves

@@ -15,10 +15,12 @@ from typing import Final
 import anyio
 import msgspec
 
-from trex_paxos.client.driver.driver import Driver
+from trex_paxos.client.driver.driver import Driver, admin_of
 from trex_paxos.client.machines import how_to_start, in_words
+from trex_paxos.client.waking import wake
 from trex_paxos.core.addresses import split_port, why_no_host, with_port
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.dormancy import is_ordinary
 from trex_paxos.core.eras import ERA_SLOTS
 from trex_paxos.core.monitoring.vitals import LONG_SYNC_MS
 from trex_paxos.core.request_errors import OutcomeUnknown, Rejected, TrexError, Unavailable
@@ -66,12 +68,16 @@ async def change_voters(
     copied: Callable[[Copied], None] | None = None,
     deadline_s: float = CHANGE_S,
     waits: Callable[[str], None] | None = None,
+    says: Callable[[str], None] = lambda _: None,
 ) -> Eras:
     """Add the voters at ``add`` (``HOST:PORT``, their client ports) and remove those in ``remove``,
     in one change. A voter whose id is in both moves to another disk or machine. ``copied`` is
     called with the progress of each new voter. ``waits`` is called with the reason why a new voter
     cannot be reached yet. Returns the new eras (which voters vote from which slot on), once the new
     voters have committed a slot.
+
+    If a voter holds a dormant recovery, the new voters are added to that, which puts it to use.
+    ``says`` is called with each step of this.
 
     ``deadline_s`` is the longest time without progress. Raises ConfigError, Rejected (with what to
     do first), Unavailable, NoQuorum, and OutcomeUnknown if the change may still happen.
@@ -81,24 +87,14 @@ async def change_voters(
     for voter in gone:
         if not hasattr(voter, "real"):  # only a number can match; the rest would count as removed
             raise TypeError(f"remove must hold the ids of voters as integers, not {voter!r:.100}")
-    leader = await driver.find_leader(deadline_s)
+    leader = await admin_of(driver).find_leader(deadline_s, or_dormant=True)
+    new = await _new_voters(driver, places, leader.machine, deadline_s, waits)
+    if not is_ordinary(leader, new.values()):
+        seats = [_seat(status) for status in new.values()]
+        await wake(driver, seats, deadline_s, says, only_adds=not gone)
+        leader = await driver.find_leader(deadline_s)
     assert leader.eras is not None, "find_leader waits for the first slot"
-    era, machine = leader.eras.now, leader.machine
-    new: dict[int, Status] = {}
-    for place in places:
-        try:
-            met = await _new_voter(driver, place, deadline_s, waits)
-        except Unavailable as error:
-            start = how_to_start(machine, "N")
-            raise Unavailable(f"{error}. Start it with {start}") from None
-        if met.machine != machine:
-            raise _refused(
-                f"Voter {met.voter} does not run {in_words(machine)}, as the cluster does. Stop "
-                f"it, and start it with {how_to_start(machine, met.voter)}"
-            )
-        if met.voter in new:
-            raise _refused(f"Two of the new voters have the id {met.voter}. Start only one of them")
-        new[met.voter] = met
+    era = leader.eras.now
     vote = [voter for voter, met in new.items() if era.has(voter, met.incarnation)]
     if len(vote) == len(new) and not {*gone} - {*vote} & {*era.voters}:
         return leader.eras
@@ -119,6 +115,33 @@ async def change_voters(
         raise _refused(f"There is no voter {unknown[0]}. The voters are {known}")
     seats = await _caught_up(driver, new, set(era.voters), copied, deadline_s)
     return await _request(driver, seats, gone, era, deadline_s)
+
+
+async def _new_voters(
+    driver: Driver,
+    places: list[tuple[str, int]],
+    machine: str,
+    deadline_s: float,
+    waits: Callable[[str], None] | None,
+) -> dict[int, Status]:
+    """The statuses of the voters at ``places``, by id. Raises Rejected if one does not run the
+    cluster's state machine ``machine``, or two have the same id."""
+    new: dict[int, Status] = {}
+    for place in places:
+        try:
+            met = await _new_voter(driver, place, deadline_s, waits)
+        except Unavailable as error:
+            start = how_to_start(machine, "N")
+            raise Unavailable(f"{error}. Start it with {start}") from None
+        if met.machine != machine:
+            raise _refused(
+                f"Voter {met.voter} does not run {in_words(machine)}, as the cluster does. Stop "
+                f"it, and start it with {how_to_start(machine, met.voter)}"
+            )
+        if met.voter in new:
+            raise _refused(f"Two of the new voters have the id {met.voter}. Start only one of them")
+        new[met.voter] = met
+    return new
 
 
 async def _request(

@@ -135,7 +135,8 @@ def test_download(tmp_path: Path) -> None:
     while download.offset < offer.size_bytes:
         download.add(data[download.offset : download.offset + 70_000])
     assert snapshots.slots == ()
-    assert download.finish().slot == 40
+    download.finish(snapshot := download.verify())
+    assert snapshot.slot == 40
     assert names(tmp_path) == [snapshot_name(40)]
     assert (tmp_path / snapshot_name(40)).read_bytes() == data
 
@@ -159,7 +160,7 @@ def test_a_download_that_is_not_what_was_offered_leaves_nothing(tmp_path: Path, 
     else:
         download.add(data[:-1] if fault == "short" else data)
         with pytest.raises(SnapshotError):
-            download.finish()
+            download.finish(download.verify())
     assert names(tmp_path) == []
 
 
@@ -173,7 +174,7 @@ def test_a_download_of_another_snapshot_than_was_offered_is_refused(tmp_path: Pa
     download = snapshots.download(offer)
     download.add(other)
     with pytest.raises(SnapshotError, match="not those that were offered"):
-        download.finish()
+        download.finish(download.verify())
     assert names(tmp_path) == []
 
 
@@ -191,7 +192,7 @@ def test_a_snapshot_is_synced_as_it_is_written(tmp_path, monkeypatch, is_downloa
     if is_downloaded:
         download = snapshots.download(offer)
         download.add(data)
-        download.finish()
+        download.finish(download.verify())
     else:
         snapshots.save(10, pieces(10))
     assert sizes == [60_000, 120_000, 180_000]

@@ -51,7 +51,7 @@ class RevocationFile:
         self._logged = ""
         self._expired: set[str] = set()
         """Serials that have left the list. The links still remember them from the other voters."""
-        self.serials = _read(self._path)
+        self.serials = read_revoked(self._path)
         """The revoked serials that are on disk."""
         if self.serials:
             peers.share_revoked(self.serials)
@@ -94,7 +94,8 @@ class RevocationFile:
         return ""
 
 
-def _read(path: Path) -> frozenset[str]:
+def read_revoked(path: Path) -> frozenset[str]:
+    """The serials in the file ``path``, if it exists. Raises :class:`JournalError`."""
     try:
         return revoked_serials(path.read_text(encoding="utf-8", errors="replace"))
     except FileNotFoundError:

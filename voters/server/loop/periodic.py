@@ -21,6 +21,7 @@ from trex_paxos.voters.server.listener_pages import ListenerPages
 from trex_paxos.voters.server.loop.applying import Applying
 from trex_paxos.voters.server.missed_rights import MissedRights
 from trex_paxos.voters.server.publisher import StreamScheduler
+from trex_paxos.voters.server.recoveries import Recoveries
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.status import StatusReporter, wall_ms
 
@@ -36,6 +37,7 @@ class PeriodicWork:
     credentials: Credentials
     listener_pages: ListenerPages
     missed: MissedRights
+    recoveries: Recoveries
     replica: Replica
     report: StatusReporter
     roster: Roster
@@ -55,6 +57,7 @@ class PeriodicWork:
         self.report.certificates.sum_up(self.roster, int(now_s * 1000), wall_ms())
         state = self._compare_states(state, now_s)
         self.seat_check.run(state)
+        self.recoveries.each_second(now_s)
         state = self._check_credentials(state, now_s)
         self.update_archive()
         self.transport.sweep()
@@ -109,7 +112,10 @@ class PeriodicWork:
             self.fold_later(moved)
 
     def update_archive(self) -> None:
-        """Give the archive process the other archives' addresses, and the machine's name."""
+        """Give the archive process the other archives' addresses, and the machine's name. Tell it
+        whom it may serve."""
+        invited = self.admin.reconfiguration.invited
+        self.archive.serve_only(invited if self.recoveries.is_dormant() else None)  # IP10
         self.archive.name_machine(self.seats.machine.name_of_data)
         where = self.seats.where
         self.archive.use_archives(

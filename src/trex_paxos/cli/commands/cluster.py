@@ -395,7 +395,7 @@ def _seed_encoder(
     """
     if after_slot > AFTER_SLOT_MAX:
         end(USAGE, f"--after-slot is too high. The limit is {AFTER_SLOT_MAX}")
-    merged = backup.read_seeds(files).after(after_slot).after(slot_of_clock(time.time()))
+    merged = backup.read_seeds(files).after(after_slot).at(slot_of_clock(time.time()))
     if old is not None:
         merged = merged.after(highest_slot(old, running, lambda text: say(f"Warning: {text}")))
 

@@ -26,9 +26,10 @@ from trex_paxos.health.codes import Code
 lazy from trex_paxos.admin.cluster_init import toml_value
 lazy from trex_paxos.client import Client, NoQuorum, OutcomeUnknown, Rejected, Unavailable
 lazy from trex_paxos.client.change_voters import Copied, address_of, change_voters
-lazy from trex_paxos.client.driver.driver import Driver
+lazy from trex_paxos.client.driver.driver import Driver, admin_of
 lazy from trex_paxos.core.addresses import with_port
 lazy from trex_paxos.core.cluster import ClusterConfig
+lazy from trex_paxos.core.eras import GENERATION_SLOTS
 lazy from trex_paxos.core.seed import LIFE_SLOTS
 lazy from trex_paxos.core.wire.messages import Eras, Status
 lazy from trex_paxos.health import fmt
@@ -107,6 +108,9 @@ def add(
     that, nothing has changed. It is safe to run it again at any time.
 
     Copying can take minutes. The quorum is unchanged if a new voter fails to start.
+
+    After `trex-voter recover`, name enough voters for a majority, together with the dormant one.
+    That puts the recovery to use, and all clients and listeners follow it: see docs/recovery.md.
     """
     _change(call, addresses, [])
 
@@ -166,16 +170,19 @@ def _change(call: Call, places: list[str] | list[str | None], gone: list[int]) -
 
     async def work(client: Client) -> None:
         nonlocal done
+        admin = admin_of(client.driver)
         try:
-            leader = await client.driver.find_leader(min(LEADER_S, deadline_s))
+            leader = await admin.find_leader(min(LEADER_S, deadline_s), or_dormant=True)
         except NoQuorum, Unavailable:
             if deadline_s <= LEADER_S:
                 raise
             progress.waits("no leader was found yet. `trex status` says why")
-            leader = await client.driver.find_leader(deadline_s - LEADER_S)
+            leader = await admin.find_leader(deadline_s - LEADER_S, or_dormant=True)
         before = leader.eras
         add = _addresses(client.driver.cluster, places, gone)
-        eras = await change_voters(client.driver, add, gone, progress, deadline_s, progress.waits)
+        eras = await change_voters(
+            client.driver, add, gone, progress, deadline_s, progress.waits, progress.says
+        )
         done = True
         progress.end()
         found = await ask_statuses(client.driver, min(deadline_s, DEADLINE))
@@ -247,7 +254,8 @@ class _Progress:
         if self._live:
             copied = min(self._latest.values(), key=lambda each: each.slot)
         what = "has a new disk" if copied.is_known else "is new"
-        begin = copied.of - copied.of % LIFE_SLOTS  # a restored cluster has no lower slots
+        # A restored or recovered cluster has skipped most of the lower slots.
+        begin = copied.of - copied.of % GENERATION_SLOTS if copied.of >= LIFE_SLOTS else 0
         has, of = max(0, copied.slot - begin), copied.of - begin
         text = f"Voter {copied.voter} {what}. Copied {has:,} of {of:,} slots."
         if self._live:
@@ -258,8 +266,12 @@ class _Progress:
 
     def waits(self, why: str) -> None:
         """Report that a required process does not answer yet. ``why`` says which process."""
+        self.says(f"Waiting: {why}")
+
+    def says(self, text: str) -> None:
+        """Print a line of its own."""
         self.end()
-        typer.echo(f"Waiting: {why}", err=True)
+        typer.echo(text, err=True)
 
     def end(self) -> None:
         """Finish the current line."""
@@ -293,7 +305,7 @@ def _rows(
         role = status.role if isinstance(status, Status) else None
         row: dict[str, object] = {
             "voter": voter,
-            "role": "learner" if learns else role,
+            "role": "learner" if learns and role != "dormant" else role,
             "address": with_port(entry.host, entry.client_port),
             "fixed" if as_json else "committed": fixed,
             "behind": None if fixed is None else newest - fixed,

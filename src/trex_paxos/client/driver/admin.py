@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import Final
 
 import anyio
@@ -23,6 +24,7 @@ from trex_paxos.client.driver.pipeline import PendingCommand, Ticket
 from trex_paxos.client.driver.relayed import ask_any_way
 from trex_paxos.client.driver.topology import Topology
 from trex_paxos.core.cluster import ConfigError, VoterEntry
+from trex_paxos.core.dormancy import dormancy_of
 from trex_paxos.core.request_errors import (
     NoQuorum,
     OutcomeUnknown,
@@ -167,9 +169,30 @@ class Admin:
         leaders = {each.leader for each in known}.intersection(voters)
         return 2 * len(known) > len(voters) and leaders <= {each.voter for each in known}
 
-    async def find_leader(self, deadline_s: float) -> Status:
-        """Poll all voters until one leads, and return the leader's status. At the deadline, raises
-        NoQuorum, or Unavailable if no voter has answered."""
+    async def survey(self, deadline_s: float) -> dict[VoterEntry, Status | None]:
+        """The status at each address that the cluster file or any voter names; None where nobody
+        answers. Unlike :meth:`statuses`, this includes voters that others think were removed."""
+        found: dict[VoterEntry, Status | None] = {}
+
+        def ask_all() -> None:
+            for place in set(self._topology.places) - found.keys():
+                found[place] = None
+                group.start_soon(ask, place)
+
+        async def ask(place: VoterEntry) -> None:
+            with suppress(TrexError):
+                status = found[place] = await self.status_at(place, deadline_s)
+                self._topology.update(status)
+                ask_all()
+
+        async with anyio.create_task_group() as group:
+            ask_all()
+        return found
+
+    async def find_leader(self, deadline_s: float, *, or_dormant: bool = False) -> Status:
+        """Poll all voters until one leads, and return the leader's status. With ``or_dormant``, a
+        dormant voter will do if none leads. At the deadline, raises NoQuorum, or Unavailable if no
+        voter has answered."""
         contact = self._contact
         contact.check_process()
         since = loop_time()
@@ -181,7 +204,8 @@ class Admin:
                 if loop_time() - asked_at > poll_s / 2 and not self._is_enough(found):
                     poll_s *= 2
                 known = [answer for answer in found.values() if isinstance(answer, Status)]
-                leaders = [status for status in known if status.role == "leader"]
+                current = (each for each in known if not self._topology.is_replaced(each))
+                leaders = [status for status in current if status.role == "leader"]
                 if known:
                     contact.answered_at = loop_time()
                     contact.trouble = contact.trouble if leaders else "no voter leads"
@@ -192,6 +216,10 @@ class Admin:
                     if leader.eras is not None and not leader.level_pending:
                         return leader
                     contact.trouble = f"voter {leader.voter} leads, but has committed nothing yet"
+                elif or_dormant:
+                    for status in (await self.survey(poll_s)).values():
+                        if status and dormancy_of(status):
+                            return status
                 await anyio.sleep(self._pacing.jittered(pause_s))
                 pause_s = self._pacing.grown(pause_s)
         raise contact.not_done(since)
@@ -342,6 +370,16 @@ class Admin:
             deadline_s,
         )
         return msgspec.msgpack.decode(answer.body, type=Eras)
+
+    async def ask_dormant(self, seat: Seat, request: VoterRequest, deadline_s: float) -> None:
+        """Send ``request`` to the dormant voter ``seat``, and wait until the change is made."""
+        place = VoterEntry(seat.id, seat.host, 0, seat.client_port, 0, "")
+        await self._ask_at(place, request, deadline_s)
+
+    @property
+    def listed(self) -> tuple[int, ...]:
+        """The voters of the cluster file."""
+        return self._topology.file.voter_ids
 
     async def raise_level(self, level: int, deadline_s: float) -> int:
         """Raise the feature level of the cluster to ``level`` (0: the highest that a voter

@@ -594,6 +594,8 @@ class Dispatcher:
                 self._contact.look_at = now + self._pacing.look_s
             self._cut_off = False
             self._topology.update(reply)
+            if self._topology.is_replaced(reply):
+                raise _LinkLost("it has missed a recovery of the cluster")
             self._contact.fleet.hear(reply)
             self._credentials.learn_grant(reply.grant)
             return reply

@@ -994,3 +994,8 @@ async def open_driver(
     driver = await once_valid(make, deadline_s)
     async with driver.opened():
         yield driver
+
+
+def admin_of(driver: Driver) -> Admin:
+    """The administrative requests of ``driver``, including those that only a recovery needs."""
+    return driver._admin  # noqa: SLF001 - not for users

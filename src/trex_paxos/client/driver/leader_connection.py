@@ -470,7 +470,7 @@ class LeaderConnection:
         """
         if type(reply) is Status:
             self._hear(reply, now)
-            if reply.role != "leader":
+            if reply.role != "leader" or self._topology.is_replaced(reply):
                 return reply.leader
         request = self._requests.pop(reply.id, None) or self._watches.pop(reply.id, None)
         if request is not None:

@@ -17,6 +17,8 @@ from trex_paxos.client.machines import (
 )
 from trex_paxos.core.addresses import why_no_host
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry
+from trex_paxos.core.dormancy import is_replaced
+from trex_paxos.core.eras import is_dormant
 from trex_paxos.core.machine import METADATA
 from trex_paxos.core.wire.messages import (
     Await,
@@ -59,7 +61,7 @@ class Topology:
     ``wanted`` is the state machine that the client needs; "" if any will do."""
 
     def __init__(self, file: ClusterConfig, wanted: str = "") -> None:
-        self._file = file
+        self.file = file
         self._wanted = wanted
         self.cluster = file
         """The cluster file, with the current voters as far as they are known."""
@@ -93,7 +95,8 @@ class Topology:
     def update(self, status: Status) -> None:
         """Take the current voters and their addresses from ``status``, unless they are outdated."""
         self.level = max(self.level, status.level)
-        eras, known = status.eras, self.eras
+        # A voter of 0.14.0 does not hide a dormant recovery that it has copied.
+        eras, known = None if is_dormant(status.eras) else status.eras, self.eras
         if known is not None and (eras is None or _version(eras) <= _version(known)):
             eras = known
         if eras is None:
@@ -108,13 +111,17 @@ class Topology:
         if eras is known and reported == self._reported:
             return
         try:
-            now, *coming = [self._file.with_seats(era.seats) for era in seated]
-            found = [self._file.with_seats([seat]) for seat in reported.values()]
+            now, *coming = [self.file.with_seats(era.seats) for era in seated]
+            found = [self.file.with_seats([seat]) for seat in reported.values()]
         except ValueError:
             return  # no such voter is in the file, and they report no address
         self.eras, self.cluster, self._reported = eras, now, reported
-        clusters = (now, *coming, *found, self._file)
+        clusters = (now, *coming, *found, self.file)
         self._places = tuple(entry for cluster in clusters for entry in cluster.voters)
+
+    def is_replaced(self, status: Status) -> bool:
+        """True if the voter with ``status`` has missed a recovery that this client has seen."""
+        return is_replaced(status, self.eras)
 
     def mismatch(self, status: Status) -> Mismatch | None:
         """None if the voter with ``status`` runs the state machine that this client needs.

@@ -1,0 +1,274 @@
+"""Carries out ``trex-voter recover``: reads a stopped voter's disk, asks the other voters, and
+writes one snapshot. ``core.recovery`` makes the decisions.
+
+The snapshot is written last, and atomically. So an interrupted command needs only to be repeated.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import time
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import ExitStack
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+import anyio
+import msgspec
+
+from trex_paxos.client.driver.driver import Driver, admin_of
+from trex_paxos.core import recovery
+from trex_paxos.core.access import revoked_serials, revoked_text, why_not_voter
+from trex_paxos.core.access.grants import DamagedListError
+from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.dormancy import dormant_slot
+from trex_paxos.core.machine import OWN_MACHINE, Machine
+from trex_paxos.core.metadata.calls import joined_state, split_state
+from trex_paxos.core.metadata.encoding import state_chunks, state_from
+from trex_paxos.core.recovery import Sources
+from trex_paxos.core.replica import Capture
+from trex_paxos.core.seed import Seed, decode_seed, slot_of_clock
+from trex_paxos.core.snapshot import SnapshotError
+from trex_paxos.core.wire.crypto import Signer
+from trex_paxos.runtime.identity.credentials import Credentials
+from trex_paxos.runtime.system.durable import write_whole
+from trex_paxos.runtime.system.files import read_file
+from trex_paxos.runtime.system.paths import exists, matching
+from trex_paxos.voters.config import VoterPaths
+from trex_paxos.voters.net.address_book import seat_of
+from trex_paxos.voters.recovery.restore import Judge, first_life, machine_name
+from trex_paxos.voters.recovery.salvage import newest_snapshot, read_disk, stopped
+from trex_paxos.voters.recovery.seed_file import SEED_BYTES_MAX, read_seed_file
+from trex_paxos.voters.server.admin.revocations import REVOKED_FILE, read_revoked
+from trex_paxos.voters.server.recoveries import kept_path
+from trex_paxos.voters.server.startup import refuse_fenced
+from trex_paxos.voters.storage.journal import format_journal
+from trex_paxos.voters.storage.machine_file import write_machine
+from trex_paxos.voters.storage.segments import SEGMENT_SUFFIX
+from trex_paxos.voters.storage.snapshots import Snapshots, snapshot_name
+
+ANSWER_S: Final = 5.0
+"""Seconds after which another voter counts as silent."""
+
+
+class Wanted(msgspec.Struct, frozen=True):
+    """The operator's options. ``times_ms`` has the date of each seed's file, by the seed's name.
+    ``machine``, ``judge`` and ``warn`` are as in :func:`first_life`."""
+
+    seeds: Sequence[Seed]
+    times_ms: dict[str, int]
+    revoked: frozenset[str] | None
+    machine: Machine | None = None
+    judge: Judge = lambda _: None
+    warn: Callable[[str], None] = lambda _: None
+    go_back: bool = False
+    lost: Collection[int] = ()
+    after_slot: int = 0
+    accept_loss: bool = False
+
+
+class Outcome(msgspec.Struct, frozen=True):
+    """The result of the command, as ``--json`` prints it. The recovery at ``slot`` has the data up
+    to ``data_slot``, from ``source``. ``time_ms`` is the time of its last write if that is known,
+    and otherwise the date of its file. ``rules_off`` are the trust rules to confirm."""
+
+    voter: int
+    written: bool
+    slot: int
+    data_slot: int
+    source: str
+    time_ms: int
+    only_backups: bool
+    silent: list[int]
+    rules_off: list[str]
+
+
+def read_inputs(
+    files: Iterable[Path], revoked: Path | None, cluster: ClusterConfig
+) -> tuple[list[Seed], dict[str, int], frozenset[str] | None]:
+    """The first three fields of :class:`Wanted`. Raises :class:`ConfigError` for a file that cannot
+    be used."""
+    seeds, times_ms, serials = [], {}, None
+    for path in files:
+        try:
+            seeds.append(decode_seed(str(path), read_seed_file(path)))
+        except (OSError, SnapshotError) as error:
+            raise ConfigError(f"--seed {path} cannot be used: {error}") from error
+        if seeds[-1].tail.cluster_id not in (b"", cluster.cluster_id_bytes):
+            raise ConfigError(
+                f"{path} is from another cluster. To start a new cluster with its data, use "
+                "`trex init --seed`"
+            )
+        times_ms[str(path)] = _date_ms(path)
+    if revoked is not None:
+        try:
+            serials = revoked_serials(read_file(revoked, SEED_BYTES_MAX).decode())
+        except (OSError, ValueError, ConfigError) as error:
+            why = error if isinstance(error, OSError) else "it is not a JSON array of serials"
+            raise ConfigError(f"--revoked {revoked} cannot be used: {why}") from error
+    return seeds, times_ms, serials
+
+
+def _date_ms(path: Path) -> int:
+    return path.stat().st_mtime_ns // 1_000_000 if path.is_file() else 0
+
+
+def recover(
+    cluster: ClusterConfig, voter: int, paths: VoterPaths, credentials: Path, wanted: Wanted
+) -> Outcome:
+    """Write a recovery onto the disk of ``voter``, if the loss is accepted. Raises
+    :class:`ConfigError` with the reason for a refusal, and what ``salvage`` raises."""
+    held = Credentials(credentials, cluster.cluster_id_bytes)
+    _require(why_not_voter(held.grant, voter))
+    refuse_fenced(paths.directory)
+    with ExitStack() as locks:
+        locks.enter_context(stopped(paths.journal, fcntl.LOCK_EX))
+        own, data, time_ms = _own_data(cluster, voter, paths, wanted.warn)
+        sources = recovery.sources_of(own, wanted.seeds, go_back=wanted.go_back)
+        if sources is None:
+            what = (
+                "--go-back uses only the seeds, which have" if wanted.go_back else "This voter has"
+            )
+            raise ConfigError(f"{what} no data. Add --seed with a backup or a salvage")
+        slot, silent = _ask_all(cluster, voter, credentials, own, sources, wanted)
+        replica = first_life(sources.merged, wanted.machine, wanted.warn, wanted.judge)
+        assert replica.eras is not None, "a source without voters has no data"
+        _require(recovery.why_not_listed(replica.eras, cluster.voter_ids, wanted.lost))
+        name = machine_name(replica)
+        revoked = _revoked(paths, sources, name, wanted)
+        capture, rules_off = replica.capture(), []
+        if name != OWN_MACHINE:
+            capture, rules_off = _with_recovered_state(capture, slot, sources, revoked)
+        source = sources.merged.newest.name
+        outcome = Outcome(
+            voter,
+            wanted.accept_loss,
+            slot,
+            sources.had,
+            source,
+            wanted.times_ms.get(source, time_ms),
+            not sources.disks,
+            silent,
+            rules_off,
+        )
+        if not wanted.accept_loss:
+            return outcome
+        if own is None or not (incarnation := own.tail.incarnation):
+            locks.close()  # formatting takes the lock itself
+            incarnation = format_journal(paths.journal, cluster.cluster_id_bytes, voter)
+            locks.enter_context(stopped(paths.journal, fcntl.LOCK_EX))
+        eras = own and recovery.eras_in(own)
+        if own and eras and not exists(kept := kept_path(paths.directory, own.slot, eras)):
+            write_whole(kept, [data])  # IP5
+        if name == OWN_MACHINE and revoked:
+            write_whole(paths.directory / REVOKED_FILE, [revoked_text(revoked).encode()])
+        write_machine(paths.directory, name, incarnation)
+        key = Signer(held.keys.signing, cluster.cluster_id_bytes, voter).public
+        seat = seat_of(cluster.voter(voter), incarnation, key)
+        pieces = recovery.recovered(capture, slot, sources, seat).encode()
+        Snapshots(paths.snapshots).save(slot, pieces)
+        return outcome
+
+
+def _require(why_not: str) -> None:
+    if why_not:
+        raise ConfigError(why_not)
+
+
+def _own_data(
+    cluster: ClusterConfig, voter: int, paths: VoterPaths, warn: Callable[[str], None]
+) -> tuple[Seed | None, bytes, int]:
+    """What the voter's disk holds, decoded and as a file, and its date. If the journal is lost, a
+    snapshot still counts as a backup."""
+    snapshot, _ = newest_snapshot(paths.snapshots)
+    path = paths.snapshots / snapshot_name(snapshot.slot if snapshot else 0)
+    if any(matching(paths.journal, f"*{SEGMENT_SUFFIX}")):
+        pieces, found = read_disk(cluster, voter, paths)
+        for why in filter(None, (*found.damaged, found.warning)):
+            warn(why)
+        data, time_ms = b"".join(pieces), found.time_ms or _date_ms(path)
+    elif snapshot is not None:
+        data, time_ms = path.read_bytes(), _date_ms(path)
+    else:
+        return None, b"", 0
+    return decode_seed(str(paths.directory), data), data, time_ms
+
+
+def _ask_all(
+    cluster: ClusterConfig,
+    voter: int,
+    credentials: Path,
+    own: Seed | None,
+    sources: Sources,
+    wanted: Wanted,
+) -> tuple[int, list[int]]:
+    """Ask the other voters, and raise :class:`ConfigError` if anything speaks against a recovery
+    (IP1, IP7). Returns its slot, and the voters that are silent."""
+    driver = Driver(cluster, credentials)
+    answers = anyio.run(admin_of(driver).survey, ANSWER_S)
+    found = [status for status in answers.values() if status]
+    _require(recovery.why_not_recover(voter, own and recovery.eras_in(own), sources, found))
+    seen = (max(each.last_accepted, dormant_slot(each)) for each in found)
+    clock, last = slot_of_clock(time.time()), max([sources.last_slot, *seen])
+    _require(recovery.why_no_slot(clock, last, wanted.after_slot))
+    slot = recovery.recovery_slot(clock, cluster.voter_ids.index(voter), last, wanted.after_slot)
+    heard = {voter, *(each.voter for each in found), *(disk.voter for disk in sources.disks)}
+    return slot, sorted({place.id for place in answers} - heard)
+
+
+def _revoked(paths: VoterPaths, sources: Sources, machine: str, wanted: Wanted) -> frozenset[str]:
+    """The serials that are revoked according to any source, or to the operator (IP9)."""
+    serials = set(wanted.revoked or ())
+    doubt = "" if sources.disks else "Only backups are left, which lack later revocations"
+    if machine == OWN_MACHINE:  # its voters keep the list in a file, which no seed contains
+        serials |= read_revoked(paths.directory / REVOKED_FILE)
+        if not any(seed.name == str(paths.directory) for seed in sources.seeds):
+            doubt = "The seeds of a custom Machine contain no revocations"
+    else:
+        for seed in sources.seeds:
+            try:
+                serials |= recovery.revoked_by(seed)
+            except DamagedListError:
+                doubt = f"The list of revocations in {seed.name} is damaged"
+    if doubt and wanted.revoked is None:
+        raise ConfigError(
+            f"{doubt}. Add --revoked with a copy of authority/revoked.json. If nothing was ever "
+            "revoked, pass a file that contains []"
+        )
+    return frozenset(serials)
+
+
+def _with_recovered_state(
+    capture: Capture, slot: int, sources: Sources, revoked: frozenset[str]
+) -> tuple[Capture, list[str]]:
+    """``capture`` with its metadata as the recovery leaves it, and the rules that are off."""
+    head, metadata, service = split_state(b"".join(capture.machine))
+    state, time_ms = state_from(metadata), time.time_ns() // 1_000_000
+    chunks = state_chunks(recovery.recovered_state(state, slot, sources, revoked, time_ms))
+    machine = chunks if head is None else joined_state(head, chunks, [service])
+    rules = list(recovery.rules_to_confirm(state, sources))
+    return msgspec.structs.replace(capture, machine=machine), rules
+
+
+def in_words(outcome: Outcome) -> str:
+    """The result of the command, for the operator."""
+    lines = [f"The data reaches slot {outcome.data_slot:,}, and comes from {outcome.source}."]
+    if outcome.time_ms:
+        then = datetime.fromtimestamp(outcome.time_ms // 1000, UTC)
+        age = datetime.now(UTC).replace(microsecond=0) - then
+        lines.append(f"It is dated {then:%Y-%m-%d %H:%M:%S} UTC, so its age is {age}.")
+    lines += (
+        f"Voter {voter} does not answer. If its disk has survived, it may have later writes."
+        for voter in outcome.silent
+    )
+    lines += (
+        f"The trust rule {name!r} will be off until you confirm it: see `trex cert trust`."
+        for name in outcome.rules_off
+    )
+    if outcome.written:
+        lines.append(
+            f"Recovered at slot {outcome.slot:,}. Voter {outcome.voter} is dormant. Start it and "
+            "the other voters, and then add those with `trex voters add`."
+        )
+    return "\n".join(lines)
