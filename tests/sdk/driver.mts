@@ -1,0 +1,79 @@
+// Makes the calls on its input with the JavaScript package. drivers.py describes the protocol.
+// TypeScript checks this file, so the package's types must fit what the scenes see.
+
+import { createInterface } from "node:readline";
+import { Listener, type Health, type Held } from "../../sdk/javascript/trex.mjs";
+
+type Command = { id: number; call: string; args: string[]; options: object; body?: unknown };
+type Call = { stop: AbortController; finish: PromiseWithResolvers<void>; lock?: Held };
+
+const calls = new Map<number, Call>();
+let trex: Listener;
+let health = "pass";
+
+const emit = (id: number, event: string, value: unknown = null) =>
+  console.log(JSON.stringify({ id, event, value }));
+
+async function check(): Promise<Health> {
+  if (health === "hang") return new Promise(() => {});
+  if (health === "pass" || health === "no") return health === "pass";
+  throw health;
+}
+
+async function perform({ id, call, args: [a, b, ...rest], body, ...command }: Command, own: Call) {
+  const options = { ...command.options, signal: own.stop.signal };
+  const work = async (lock: Held) => {
+    own.lock = lock;
+    const stopped = () => emit(id, "stop");
+    lock.signal.addEventListener("abort", stopped);
+    emit(id, "holds", lock.token satisfies number);
+    await own.finish.promise;
+    lock.signal.removeEventListener("abort", stopped);
+  };
+  switch (call) {
+    case "open":
+      return void (trex = new Listener(b === undefined ? [] : [b, ...rest], a));
+    case "abort":
+      return calls.get(Number(a))!.stop.abort();
+    case "finish":
+      return calls.get(Number(a))!.finish.resolve();
+    case "held":
+      return calls.get(Number(a))!.lock!.held();
+    case "health":
+      return void (health = a);
+    case "get":
+      return trex.get(a, options).then((entry) => entry && [entry.value, entry.slot]);
+    case "put":
+      return trex.put(a, b, options);
+    case "delete":
+      return trex.delete(a, options);
+    case "lock":
+      return trex.lock(a, work, options);
+    case "elect":
+      return trex.elect(a, b, work, options);
+    case "leader":
+      return trex.leader(a, options).then((leader) => leader && [leader.value, leader.token]);
+    case "register":
+      return trex.register(a, body as object, check, options);
+    case "pick":
+      return trex.pick(a, options).then((member) => member && [member.id, member.address]);
+    case "ask":
+      return trex.ask(a, b, body ?? undefined, {}, options.signal);
+    case "watch":
+      for await (const { name, slot, changes } of trex.watch(a, options)) {
+        const values = changes.map((change) => [change.key, change.new?.value ?? null]);
+        emit(id, name, [slot, Object.fromEntries(values)]);
+      }
+  }
+}
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const command: Command = JSON.parse(line);
+  const own: Call = { stop: new AbortController(), finish: Promise.withResolvers() };
+  calls.set(command.id, own);
+  perform(command, own).then(
+    (value) => emit(command.id, "done", value),
+    (error) => emit(command.id, "failed", error.name === "AbortError" ? "aborted" : (error.code ?? error.stack)),
+  );
+}
+process.exit();

@@ -1,0 +1,83 @@
+"""The slips that only JavaScript allows. `just check-sdk` runs these tests in the gate."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+
+import pytest
+
+from tests.listeners.writes.languages import javascript, needs_node
+from tests.sdk.drivers import EVENT_S
+from tests.sdk.scripted import Reply, refusal, scripted
+
+pytestmark = [pytest.mark.full, needs_node]
+SLIPS = (
+    *(
+        f'register("a", {{}}, work, {{ failures: {bad} }})'
+        for bad in ("NaN", 0, 1.5, "null", '"3"')
+    ),
+    'register("a", {}, work, { timeout: 100 })',
+    'register("a", {}, { ttlMs: 5000 })',
+    'register("a", "a:80")',
+    "register(undefined, {})",
+    'lock("a", work, { ttlMs: NaN })',
+    'lock("a", work, { signal: new AbortController() })',
+    'lock("a", work, AbortSignal.timeout(1))',
+    "lock(undefined, work)",
+    'elect("a", work)',
+    'put("a", { b: 1 })',
+    'put("a", "b", { ifSlot: null })',
+    'put("a", "b", { slot: 1 })',
+    'get("a", { stale: "false" })',
+    "pick(undefined)",
+)
+CHECKS = {
+    "true": "passing",
+    "undefined": "passing",
+    "new Response()": "passing",
+    "new Response(null, { status: 500 })": "failing",
+    **dict.fromkeys(("false", "0", "1", "null", "NaN", '"ok"', "({})", "new Error()"), "failing"),
+    'Promise.reject("x".repeat(199) + "😀")': "failing",
+}
+
+
+def run(program, address):
+    """The program must also exit by itself, so the package may leave no timer behind."""
+    command = [*javascript(program), address]
+    ran = subprocess.run(command, capture_output=True, text=True, timeout=EVENT_S)
+    assert ran.returncode == 0, ran.stderr
+    return ran.stdout.split()
+
+
+def test_a_bad_argument_throws():
+    calls = (f"await trex.{slip}.catch((error) => console.log(error.code));" for slip in SLIPS)
+    with scripted({"POST leases": [refusal(403, "forbidden")]}) as listener:
+        codes = run(f"const work = () => {{}}; {''.join(calls)}", listener.address)
+    assert dict(zip(SLIPS, codes, strict=True)) == dict.fromkeys(SLIPS, "invalid")
+
+
+def test_only_true_undefined_and_an_ok_response_pass_a_check():
+    options = "{ failures: undefined, ttlMs: undefined }"
+    calls = (
+        f'await trex.register("a", {{}}, () => {check}, {options}).catch(() => {{}});'
+        for check in CHECKS
+    )
+    with scripted({"PUT health": [refusal(404, "not_found")]}) as listener:
+        run("".join(calls), listener.address)
+    reports = [each.body for each in listener.seen("PUT health")]
+    assert dict(zip(CHECKS, (each["status"] for each in reports), strict=True)) == CHECKS
+    json.dumps(reports, ensure_ascii=False).encode()  # fails for half a surrogate pair
+
+
+def test_a_binary_value_throws_and_a_long_wait_leaves_no_timer():
+    program = """
+        await trex.get("a").catch((error) => console.log(error.code));
+        console.log(await trex.lock("a", () => "result", { waitMs: 3_600_000, ttlMs: 3_600_000 }));
+    """
+    routes = {
+        "GET config": [Reply(200, {"value": None, "value_base64": "/w==", "slot": 1})],
+        "PUT locks": [Reply(200, {"token": 7, "valid_ms": 3_600_000})],
+    }
+    with scripted(routes) as listener:
+        assert run(program, listener.address) == ["not_text", "result"]
