@@ -85,6 +85,16 @@ def split_port(text: str) -> tuple[str, int] | None:
     return bare, int(port)
 
 
+def host_and_port(address: str | None) -> tuple[str, int]:
+    """The parts of a member's address, which is HOST:PORT or HOST. The host is "" if other machines
+    cannot use it, and no port is 0."""
+    host, port = split_port(address or "") or (kept(address or ""), 0)
+    # With a wildcard, a client would call its own machine. nginx reads unix:80 as a socket's path.
+    if why_no_host(host) or host.lower() in ("0.0.0.0", "::", "unix"):
+        return "", 0
+    return host, port
+
+
 def why_no_host(host: str) -> str:
     """What is wrong with ``host``, as the rest of a sentence whose subject is the host.
 

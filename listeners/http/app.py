@@ -37,6 +37,7 @@ from trex_paxos.listeners.http.parameters import (
     Since,
     asked,
     check_body_headers,
+    check_repeated_name,
     converted,
 )
 from trex_paxos.listeners.http.queries import SqlSocketClient
@@ -68,7 +69,7 @@ long polls.
 _ANY_TEXT: Final = "trex_text"
 _WRITE: Final = re.compile(
     r"(PUT|DELETE) .*/v1/(config|members|leases|nodes|locks|elections|registrations|health)/.*"
-    r"|POST .*/v1/(txn|leases|(leases|nodes|answers)/.*)",
+    r"|POST .*/v1/(txn|leases|(leases|nodes|answers)/.*)|GET .*/v1/leases/.*",
     re.DOTALL,
 )
 """The method and path of the requests that ``trex_paxos.listeners.writes`` answers."""
@@ -87,6 +88,8 @@ class Writes(NamedTuple):
     calls: Sequence[tuple[Operation, Answer]] = ()
     described: Callable[[Request, dict[str, Any]], Awaitable[dict[str, Any]]] | None = None
     """Adds the methods of the cluster's service to the OpenAPI document."""
+    advice: str = "To write, or to look up a lease, start `trex-listener run` with --http-write"
+    """What the caller of a missing write is told, if nothing is ``served``."""
 
 
 async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Response:
@@ -106,7 +109,7 @@ async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Res
         stream = in_turn(())
     else:
         if since is None:  # a listener that is not ready cannot tell which changes are new
-            since = watch.listener.applied if await watch.is_ready() else 0
+            since = watch.listener.applied if await watch.is_ready(about.read) else 0
         stream = events(watch, stored, since, about, access)
     headers = {**PLAIN, **_UNBUFFERED, **slot_headers(watch.listener.applied)}
     return StreamedResponse(stream, 200, headers, EVENTS)
@@ -114,7 +117,7 @@ async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Res
 
 _OF_STORES: Final = WORK_PATH, BEGIN_PATH, END_PATH, STEP_PATH
 _LIMIT_THEIR_READS: Final = {
-    "GET": ("/v1/changes", *(each.path for each in RESOURCES)),
+    "GET": ("/v1/changes", "/v1/leases/{lease}", *(each.path for each in RESOURCES)),
     "PUT": ("/v1/config/{key}", "/v1/members/{id}", NODE_PATH, *HOLDERS_PATHS),
     "DELETE": ("/v1/config/{key}", "/v1/members/{id}", "/v1/leases/{lease}"),
     "POST": ("/v1/txn", "/v1/leases", "/v1/leases/{lease}/renew", SERVICE_PATH, *_OF_STORES),
@@ -152,12 +155,12 @@ async def _refused(_request: Request, error: Exception) -> Response:
     return error.response()
 
 
-async def _unserved(can_write: bool, request: Request, error: Exception) -> Response:
-    """The response to an unknown path or method, which Starlette rejects. Without ``can_write``, a
-    request to write gets 405 with advice on how to allow writes."""
+async def _unserved(writes: Writes, request: Request, error: Exception) -> Response:
+    """The response to an unknown path or method, which Starlette rejects. If no ``writes`` are
+    served, a request to write gets 405 with advice on how to allow them."""
     assert isinstance(error, HTTPException)
-    if not can_write and _WRITE.fullmatch(f"{request.method} {request.scope['path']}"):
-        why = "This service is read-only. To write, start `trex-listener run` with --http-write"
+    if not writes.served and _WRITE.fullmatch(f"{request.method} {request.scope['path']}"):
+        why = f"This service is read-only. {writes.advice}"
         headers = error.headers or {"allow": ""}
         return RefusedError(405, "method_not_allowed", why, headers).response()
     if error.status_code == 405:
@@ -238,6 +241,7 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
 
         async def handle(request: Request) -> ASGIApp:
             check_body_headers(request.headers)
+            check_repeated_name(request)
             method = "GET" if request.method == "HEAD" else request.method
             watch.check_running()
             try:
@@ -261,7 +265,7 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
         ],
         exception_handlers={
             RefusedError: _refused,
-            HTTPException: partial(_unserved, bool(writes.served)),
+            HTTPException: partial(_unserved, writes),
             ListenerStoppedError: _stopped,
             NotReadyError: _not_ready,
             AddOnMissingError: _no_add_on,

@@ -54,7 +54,7 @@ async def events(
     """
     yield b"retry: %d\nid: %d\n\n" % (RETRY_MS, since)
     try:
-        while not await watch.is_ready():
+        while not await watch.is_ready(about.read):
             yield b": no voter was heard yet\n\n"
         while (is_ours := await watch.is_ours(since)) is None:
             yield b": the voters have not confirmed this slot yet\n\n"

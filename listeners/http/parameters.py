@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Annotated, Any, Final, Literal
-from urllib.parse import parse_qsl, unquote_to_bytes
+from urllib.parse import parse_qsl, unquote, unquote_to_bytes
 
 import msgspec
 from msgspec import Meta
@@ -182,6 +182,12 @@ class OfLock(ReadParameters, frozen=True, kw_only=True):
     name: Annotated[str, Meta(min_length=1, description="The name, percent-encoded.")]
 
 
+class OfLocks(ReadParameters, frozen=True, kw_only=True):
+    """The parameters for listing locks or elections."""
+
+    prefix: Annotated[str, Meta(description="Only names with this prefix.")] = ""
+
+
 class Since(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Which changes to send."""
 
@@ -197,6 +203,10 @@ class Since(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         Meta(description="Only changes of this kind."),
     ] = None
     prefix: Annotated[str, Meta(description="Only keys or ids with this prefix.")] = ""
+    read: Annotated[
+        Literal["local", "stale"],
+        Meta(description="`stale`: begin even if the listener has not caught up since it started."),
+    ] = "local"
 
 
 class Select(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -245,7 +255,7 @@ def converted[Q: msgspec.Struct](given: Mapping[str, str], question: type[Q]) ->
         raise RefusedError(400, "invalid", why) from error
 
 
-def json_of[Q: msgspec.Struct](body: bytes, kind: type[Q]) -> Q:
+def json_of[Q](body: bytes, kind: type[Q]) -> Q:
     """Decode a JSON body. An empty body counts as ``{}``. Raises :class:`RefusedError` (400) if the
     body is no valid ``kind``."""
     try:
@@ -262,6 +272,19 @@ def select_of(body: bytes) -> Select:
         return msgspec.json.decode(text_of(body), type=Select)
     except (ValueError, RecursionError) as error:
         raise RefusedError(400, "invalid", f"the body: {error}") from error
+
+
+def check_repeated_name(request: Request) -> None:
+    """Raise :class:`RefusedError` (400) if ``X-TRex-Name`` differs from the name in the path. A
+    proxy that normalizes paths would otherwise give one lock or key two names."""
+    meant = request.headers.get("x-trex-name")
+    if meant is not None and [unquote(meant)] != list(request.path_params.values()):
+        why = (
+            f"X-TRex-Name is {unquote(meant)!r:.200}, but the path is "
+            f"{request.scope['path']!r:.200}. Nothing was done. If there is a proxy, make it pass "
+            "the path unchanged. In nginx, write proxy_pass without a path, even without /"
+        )
+        raise RefusedError(400, "invalid", why)
 
 
 def check_body_headers(headers: Headers) -> None:

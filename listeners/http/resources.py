@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from itertools import islice
+from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import anyio
@@ -36,6 +36,7 @@ from trex_paxos.listeners.http.parameters import (
     OfGroupKey,
     OfKey,
     OfLock,
+    OfLocks,
     OfMember,
     OfMembers,
     OfPick,
@@ -402,6 +403,32 @@ def _holders_of(kind: str) -> Resource:
     return Resource(path, OfLock, responses.HoldersAnswer, touches, content, needs)
 
 
+def _claims_of(kind: str) -> Resource:
+    """The resource that lists the locks or the elections, which ``kind`` selects."""
+
+    def content(listener: Listener, about: OfLocks, access: ReadAccess) -> Content:
+        """List who holds or waits for each lock or election that you may read."""
+        claims = listener.state.claims
+        places = takewhile(
+            lambda place: place[0] == kind and place[1].startswith(about.prefix),
+            claims.names.since((kind, about.prefix)),
+        )
+        queues = (claims.queues[place] for place in places if access.has(place[1]))
+        rows = (responses.claim(claims.rows[each]) for queue in queues for each in queue.ids)
+        return responses.listed(listener.applied, "claims", rows)
+
+    def touches(_listener: Listener, about: OfLocks, access: ReadAccess) -> Touches:
+        access.need_part(about.prefix)
+
+        def is_listed(change: Change) -> bool:
+            row = change.new or change.old
+            return isinstance(row, Claim) and row.kind == kind and row.name.startswith(about.prefix)
+
+        return access.cut(is_listed)
+
+    return Resource(f"/v1/{kind}s", OfLocks, responses.ClaimsAnswer, touches, content, None)
+
+
 RESOURCES: Final = (
     Resource(
         "/v1/config/{key}",
@@ -471,6 +498,7 @@ RESOURCES: Final = (
         _members_need,
     ),
     *map(_holders_of, CLAIM_KINDS),
+    *map(_claims_of, CLAIM_KINDS),
 )
 
 

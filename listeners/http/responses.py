@@ -235,6 +235,12 @@ class LeaseRow(msgspec.Struct, frozen=True):
     ttl_ms: int
 
 
+class LeaseAnswer(LeaseRow, frozen=True):
+    """A lease that had `remaining_ms` left by the leader's clock, unless it is renewed."""
+
+    remaining_ms: int
+
+
 class ClaimRow(msgspec.Struct, frozen=True):
     """A request for a lock or an election. `token` is the fencing token, or null while the request
     waits."""
@@ -254,6 +260,13 @@ class HoldersAnswer(msgspec.Struct, frozen=True):
 
     as_of: AsOf
     holders: tuple[ClaimRow, ...]
+
+
+class ClaimsAnswer(msgspec.Struct, frozen=True):
+    """The holders and waiters of locks or elections, by name and then in the order of the queue."""
+
+    as_of: AsOf
+    claims: tuple[ClaimRow, ...]
 
 
 class ConfigChange(msgspec.Struct, frozen=True, tag_field="kind", tag="config"):

@@ -84,10 +84,16 @@ class Watch:
         if not has_rules.is_set():
             await self.ready(0)
 
-    async def is_ready(self) -> bool:
-        """True if the listener becomes ready within READY_S."""
+    async def _readable(self, read: str, wait_s: float) -> None:
+        if read == "stale" and not self.listener.ready:
+            await self._has_state(wait_s)
+        else:
+            await self.ready(wait_s)
+
+    async def is_ready(self, read: str = "local") -> bool:
+        """True if the listener becomes ready for the level ``read`` within READY_S."""
         try:
-            await self.ready()
+            await self._readable(read, READY_S)
         except RefusedError:
             return False
         return True
@@ -97,10 +103,7 @@ class Watch:
         the loop's clock. Raises :class:`RefusedError` (503) if the state is not that fresh in time.
         """
         self.check_not_diverged()
-        if level.read == "stale" and not self.listener.ready:
-            await self._has_state(level.wait_s)
-        else:
-            await self.ready(level.wait_s)
+        await self._readable(level.read, level.wait_s)
         slot = level.at_least
         try:
             if level.read == "linearizable":

@@ -17,7 +17,7 @@ from starlette.responses import Response
 
 from trex_paxos.client.leases import DRIFT, check_renewable
 from trex_paxos.core.metadata.commands import Command
-from trex_paxos.listeners.http.parameters import Level
+from trex_paxos.listeners.http.parameters import Level, json_of
 from trex_paxos.listeners.http.queries import BODY_S
 from trex_paxos.listeners.http.responses import encode
 from trex_paxos.listeners.writes.orders import Order
@@ -90,6 +90,16 @@ class Holders:
     def answer(self, content: msgspec.Struct) -> Response:
         """The response with ``content``, which reflects the listener's state."""
         return Response(encode(content), 200, PLAIN | slot_headers(self.listener.applied), JSON)
+
+
+def fields_in[Q: msgspec.Struct](body: bytes, kind: type[Q]) -> Q:
+    """As :func:`json_of`, but a field that is null counts as absent, because many languages encode
+    a missing value in that way."""
+    given = {name: value for name, value in json_of(body, dict).items() if value is not None}
+    try:
+        return msgspec.convert(given, kind)
+    except msgspec.ValidationError as error:
+        raise RefusedError(400, "invalid", f"the body: {error}") from error
 
 
 def busy(why: str) -> RefusedError:

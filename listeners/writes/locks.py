@@ -29,9 +29,9 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.listeners.http.app import Answer
 from trex_paxos.listeners.http.openapi import Operation
-from trex_paxos.listeners.http.parameters import asked, json_of
+from trex_paxos.listeners.http.parameters import asked
 from trex_paxos.listeners.http.watch import Watch
-from trex_paxos.listeners.writes.holders import Holders, busy, lease_in_use
+from trex_paxos.listeners.writes.holders import Holders, busy, fields_in, lease_in_use
 from trex_paxos.listeners.writes.orders import Order, check_name
 from trex_paxos.listeners.writes.parameters import LeaseWrite
 from trex_paxos.runtime.http.auth import NO_PLACE, grant_in
@@ -91,7 +91,7 @@ class LockRoutes:
         name, lease = about.name, about.lease
         check_name("name", name, CLAIM_NAME_BYTES_MAX)
         body = await holders.admit(request, name, ClaimPut(kind, name, lease))
-        value = json_of(body, LockFields).value
+        value = fields_in(body, LockFields).value
         check_name("value", value, CLAIM_VALUE_BYTES_MAX)
         claims = partial(self._claims, kind, name, lease)
 

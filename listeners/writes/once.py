@@ -23,7 +23,7 @@ import msgspec
 from starlette.requests import Request
 
 from trex_paxos.listeners.writes.orders import Receipt
-from trex_paxos.listeners.writes.receipts import KEPT_S_MIN, KeyedRequest, Receipts
+from trex_paxos.listeners.writes.receipts import LISTENER_ROOM, KeyedRequest, Receipts, Room
 from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.output.logs import log_event
@@ -65,7 +65,8 @@ class OnceOnly:
     such request creates.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, room: Room = LISTENER_ROOM) -> None:
+        self._room = room
         self._path = path
         self._receipts: Receipts | None = None
         self._running: dict[bytes, asyncio.Task[Receipt]] = {}
@@ -96,7 +97,7 @@ class OnceOnly:
             found = receipts.find(request.name)
             if found is None and request.name not in self._running and not receipts.note(request):
                 why = (
-                    f"Your requests of the last {KEPT_S_MIN / 60:g} minutes have filled the "
+                    f"Your requests of the last {self._room.kept_s_min:g} seconds have filled the "
                     "storage for Idempotency-Keys. Nothing was sent. Try again later"
                 )
                 raise RefusedError(429, "too_many_requests", why)
@@ -153,7 +154,7 @@ class OnceOnly:
     @contextmanager
     def _file(self) -> Iterator[Receipts]:
         try:
-            self._receipts = self._receipts or Receipts(self._path)
+            self._receipts = self._receipts or Receipts(self._path, self._room)
             yield self._receipts
         except (sqlite3.Error, OSError) as error:
             why = (

@@ -20,14 +20,6 @@ FILE: Final = "idempotency.sqlite"
 """The file's name in the listener's directory."""
 KEPT_S: Final = 24 * 3600.0
 """How long a request is kept while there is space, in seconds."""
-KEPT_S_MIN: Final = 600.0
-"""Minimum time for which a request is kept, in seconds. If there is no space, new requests are
-refused, and no request is dropped earlier.
-"""
-BYTES_MAX: Final = 256 << 20
-"""Maximum size of all requests. A caller may use as much as remains free, and so leaves half of the
-space to others.
-"""
 ENTRY_BYTES: Final = 256
 """The bytes counted for a request, in addition to the size of the response."""
 DROPS_MAX: Final = 256
@@ -40,6 +32,22 @@ _SCHEMA: Final = """
         status INT, slot INT, body BLOB
     );
 """
+
+
+class Room(NamedTuple):
+    """The limits of a file of requests."""
+
+    kept_s_min: float
+    """Minimum time for which a request is kept, in seconds. If there is no space, new requests are
+    refused, and no request is dropped earlier."""
+    bytes_max: int
+    """Maximum size of all requests. A caller may use as much as remains free, and so leaves half of
+    the space to others. The responses of requests in progress can exceed it."""
+    file_bytes_max: int = 0
+    """The size beyond which even such a response is not stored; 0 if there is no such limit."""
+
+
+LISTENER_ROOM: Final = Room(kept_s_min=600.0, bytes_max=256 << 20)
 
 
 class KeyedRequest(NamedTuple):
@@ -55,11 +63,14 @@ class Receipts:
     """The requests in the file ``path``. The methods raise ``sqlite3.Error``, and the constructor
     ``OSError`` too."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, room: Room) -> None:
+        self._room = room
         path.touch(0o600)
         self._db = sqlite3.connect(path, timeout=1, isolation_level=None)
         try:
             self._db.executescript(_SCHEMA)
+            (page_bytes,) = self._db.execute("PRAGMA page_size").fetchone()
+            self._db.execute(f"PRAGMA max_page_count = {room.file_bytes_max // page_bytes}")
             sizes = self._db.execute("SELECT caller, sum(size) FROM requests GROUP BY caller")
             self._bytes: Counter[bytes] = Counter(dict(sizes))
         except sqlite3.Error:
@@ -86,7 +97,7 @@ class Receipts:
         for _ in range(DROPS_MAX):
             row = self._db.execute("SELECT name, at_s FROM requests ORDER BY rowid LIMIT 1")
             name, at_s = row.fetchone() or (b"", now_s)
-            if now_s - at_s < (KEPT_S if self._has_space(caller) else KEPT_S_MIN):
+            if now_s - at_s < (KEPT_S if self._has_space(caller) else self._room.kept_s_min):
                 break
             self.forget(name)
         if not self._has_space(caller):
@@ -97,7 +108,7 @@ class Receipts:
         return True
 
     def _has_space(self, caller: bytes) -> bool:
-        return self._bytes[caller] < BYTES_MAX - self._bytes.total()
+        return self._bytes[caller] < self._room.bytes_max - self._bytes.total()
 
     def keep(self, request: KeyedRequest, receipt: Receipt) -> None:
         """Add the response to a request that was noted."""

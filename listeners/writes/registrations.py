@@ -20,17 +20,19 @@ from trex_paxos.client.holding import decisions
 from trex_paxos.client.holding.health import STOPPED, Health, cause_before_pass
 from trex_paxos.client.holding.options import SECONDS_MAX
 from trex_paxos.client.marked import check_room
+from trex_paxos.core.addresses import host_and_port
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import Member, MemberJoin, MemberLeave, Txn, text_bytes
 from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.marks import NAMES, Cause, Marks, marks_of
 from trex_paxos.core.metadata.nodes.status import why_taken
+from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.request_errors import Rejected
 from trex_paxos.listeners.http.app import Answer
 from trex_paxos.listeners.http.openapi import Operation
-from trex_paxos.listeners.http.parameters import asked, json_of
+from trex_paxos.listeners.http.parameters import DEFAULT_RING, asked
 from trex_paxos.listeners.http.watch import Watch
-from trex_paxos.listeners.writes.holders import Holders, lease_in_use
+from trex_paxos.listeners.writes.holders import Holders, fields_in, lease_in_use
 from trex_paxos.listeners.writes.orders import Order, check_name
 from trex_paxos.listeners.writes.parameters import LeaseWrite
 from trex_paxos.runtime.http.errors import JSON, RefusedError
@@ -51,18 +53,24 @@ class RegistrationWrite(LeaseWrite, frozen=True, kw_only=True):
 
 
 class RegistrationFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A member. With `grace_ms`, it stays in its ring for that long after its lease has ended."""
+    """A member. With `grace_ms`, it stays in its ring for that long after its lease has ended.
+    A `strict` member never gets requests while it is down. With `ring`, the request fails unless
+    the id belongs to that ring. A field that is null counts as absent."""
 
     address: Annotated[str, Meta(min_length=1)] | None = None
     zone: Annotated[str, Meta(min_length=1)] | None = None
     weight: Annotated[int, Meta(ge=1, le=limits.WEIGHT_MAX)] = 1
     attributes: dict[str, str] = {}
     grace_ms: Annotated[int, Meta(ge=0, lt=SECONDS_MAX * 1000)] = 0
+    strict: bool = False
+    ring: Annotated[str, Meta(min_length=1)] | None = None
 
 
 class HealthReport(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A `failing` member still gets requests if most of its ring fails, and a `stopped` member
-    never does. Operators see the first 200 characters of the `error` that began the failure."""
+    never does. Nor does a strict member, for which `failing` without an `error` means that it is a
+    healthy standby. Operators see the first 200 characters of the `error` that began the failure.
+    Cut a long error, because a body over 128 KiB is rejected. A null `error` counts as absent."""
 
     status: Literal["passing", "failing", "stopped"]
     error: str = ""
@@ -111,15 +119,17 @@ class RegistrationRoutes:
         the id: repeat the request until the id is free.
         """
         about, body = await self._admit(request)
-        new, lease = json_of(body, RegistrationFields), about.lease
-        _check_fields(new)
+        new, lease = fields_in(body, RegistrationFields), about.lease
+        sender = self._holders.sender
+        _check_fields(new, sender.agent)
         fields = MemberJoin(about.id, new.address, new.zone, new.weight, "up", new.attributes)
         found = await self._member(about)
-        state, sender = self._listener.state, self._holders.sender
+        state = self._listener.state
         if lease in state.claims.on_lease:
             raise lease_in_use(lease)
+        _check_ring(about.id, new.ring, ring_name_of(state.rings, about.id) or DEFAULT_RING)
 
-        if found and (marks := _own_marks(found, lease)):
+        if found and (marks := _own_marks(found, lease, sender.agent)):
             _check_repeat(found, marks, new)
             await sender.renew(lease, about.wait_s)
             if _has_stopped(marks):
@@ -132,8 +142,9 @@ class RegistrationRoutes:
         marks = Marks(grace_ms=0)
         if found:
             holder = decisions.holder_of(found)
-            if holder == lease:  # by PUT /v1/members, so waiting would never end
-                why = f"lease: {about.id!r} is already on it as a plain member. Grant a new lease"
+            if holder == lease:  # waiting would never end
+                how = "from elsewhere" if marks_of(found) else "as a plain member"
+                why = f"lease: {about.id!r} is already on it {how}. Grant a new lease"
                 raise RefusedError(409, "lease_in_use", why)
             if holder in state.leases or not decisions.can_be_taken_over(found):
                 raise RefusedError(409, "exists", why_taken(replace(found, lease=holder)))
@@ -141,6 +152,7 @@ class RegistrationRoutes:
         elif new.grace_ms:
             await sender.check_grace_period(about.id, about.wait_s)
         marks = replace(marks, grace_ms=new.grace_ms, lease=lease if new.grace_ms else 0)
+        marks = replace(marks, strict=new.strict, agent=sender.agent)
         marks = decisions.with_health(marks, _STARTING, _time_ms())
         return await self._write(request, about, found, fields, marks)
 
@@ -152,16 +164,18 @@ class RegistrationRoutes:
         reports get 409 `not_held` until you repeat the registration.
         """
         about, body = await self._admit(request)
-        report = json_of(body, HealthReport)
+        report = fields_in(body, HealthReport)
         found = await self._member(about)
         if found is None:
             why = f"There is no member {about.id!r}. It was removed, or has not been registered"
             raise RefusedError(404, "not_found", why)
-        marks = _own_marks(found, about.lease)
+        agent = self._holders.sender.agent
+        marks = _own_marks(found, about.lease, agent)
         if marks is None:
+            where = " at this agent" if agent else ""
             why = (
-                f"lease: {about.id!r} is not registered with {about.lease}. Use the lease of your "
-                "request to /v1/registrations"
+                f"lease: {about.id!r} is not registered with {about.lease}{where}. Use the lease "
+                "of your request to /v1/registrations"
             )
             raise RefusedError(409, "not_held", why)
         if report.status != "stopped" and _has_stopped(marks):  # it may be an older report
@@ -203,15 +217,17 @@ def health_after(report: HealthReport, marks: Marks, now_ms: int) -> Health:
     if report.status == "stopped":
         return STOPPED
     old, cause = Health(marks.down, marks.error, marks.cause), marks.cause
-    if marks.down != "stopped":
-        cause = None
+    if marks.strict and not report.error:
+        cause = Cause.STANDBY
+    elif marks.down != "stopped" or cause in (Cause.STANDBY, Cause.BROKEN):
+        cause = Cause.BROKEN if marks.strict else None
     elif cause is not Cause.OVERDUE:
         cause = cause_before_pass(
             (now_ms - marks.since_ms) / 1000 if cause is Cause.STARTING else 0
         )
     error = _REPORTED + (report.error[:ERROR_LENGTH_MAX] or "failing")
     new = Health("stopped", cause.value + error, cause) if cause else Health("failing", error)
-    is_first_report = not old.error.removeprefix(Cause.OVERDUE.value).startswith(_REPORTED)
+    is_first_report = _REPORTED not in old.error
     return new if is_first_report or old.takes_new_error(new) else old
 
 
@@ -220,15 +236,45 @@ def _has_stopped(marks: Marks) -> bool:
     return marks.down == "stopped" and marks.cause is None
 
 
-def _own_marks(found: Member, lease: int) -> Marks | None:
-    """The marks of ``found``; None unless it is registered with ``lease``."""
+def is_of_agent(member: Member, agent: str) -> bool:
+    """True if ``member`` is registered at the socket of the agent with the name ``agent``."""
+    marks = marks_of(member)
+    return marks is not None and marks.agent == agent
+
+
+def _own_marks(found: Member, lease: int, agent: str) -> Marks | None:
+    """The marks of ``found``; None unless it is registered with ``lease``. At an ``agent``, knowing
+    the lease is not enough, because its callers can read the leases of all machines."""
     if marks_of(found) is None or decisions.holder_of(found) != lease:
+        return None
+    if agent and not is_of_agent(found, agent):
         return None
     return decisions.marks_to_keep(found, None, lease, serves=False)
 
 
-def _check_fields(new: RegistrationFields) -> None:
+def _check_ring(member_id: str, wanted: str | None, actual: str) -> None:
+    if wanted not in (None, actual):
+        why = (
+            f"ring: member {member_id!r} would be in the ring {actual!r}, not in {wanted!r}. "
+            "Create that ring, or begin the id with its prefix, which GET /v1/rings shows"
+        )
+        raise RefusedError(400, "invalid", why)
+
+
+def _check_fields(new: RegistrationFields, agent: str) -> None:
     check_name("address", new.address or "", limits.NAME_BYTES_MAX)
+    if new.address and not host_and_port(new.address)[0]:
+        why = (
+            f"address: other machines cannot connect to {new.address!r}. Use this machine's name "
+            "or IP address, such as 10.0.0.7:8080 or [fd00::7]:8080"
+        )
+        raise RefusedError(400, "invalid", why)
+    if new.strict and new.grace_ms:
+        why = (
+            "strict: a member with a grace period could get requests after its lease has expired. "
+            "Remove either strict or grace_ms"
+        )
+        raise RefusedError(400, "invalid", why)
     check_name("zone", new.zone or "", limits.NAME_BYTES_MAX)
     if reserved := sorted(NAMES & new.attributes.keys()):
         raise RefusedError(400, "invalid", f"attributes: TRex sets {reserved[0]!r}. Remove it")
@@ -237,7 +283,7 @@ def _check_fields(new: RegistrationFields) -> None:
         why = f"attributes: they have over {ATTRIBUTE_BYTES_MAX} bytes. Shorten them"
         raise RefusedError(400, "invalid", why)
     try:
-        check_room(new.attributes)
+        check_room(new.attributes, agent)
     except Rejected as error:
         raise RefusedError(400, "invalid", f"attributes: {error.detail}") from None
 
@@ -245,7 +291,8 @@ def _check_fields(new: RegistrationFields) -> None:
 def _check_repeat(found: Member, marks: Marks, new: RegistrationFields) -> None:
     """Reject what a repeated registration cannot change. For example, the reports so far say
     nothing about a server at another address."""
-    for field, old in (("address", found.address), ("grace_ms", marks.grace_ms)):
+    fixed = {"address": found.address, "grace_ms": marks.grace_ms, "strict": marks.strict}
+    for field, old in fixed.items():
         if getattr(new, field) != old:
             why = (
                 f"{field}: this lease has registered {found.id!r} with {old!r}. To change that, "

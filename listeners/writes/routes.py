@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import anyio
@@ -17,13 +18,14 @@ from starlette.responses import Response
 from trex_paxos.add_ons import AddOnModule, has_add_on
 from trex_paxos.client.driver.driver import Driver
 from trex_paxos.client.txnfile import TxnRow, txn_schema
+from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.metadata.commands import CONFIG_VALUE_BYTES_MAX
 from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http.app import Answer, Writes
 from trex_paxos.listeners.http.openapi import Operation
 from trex_paxos.listeners.http.parameters import asked
 from trex_paxos.listeners.http.queries import BODY_S
-from trex_paxos.listeners.http.responses import LeaseRow, encode
+from trex_paxos.listeners.http.responses import LeaseAnswer, LeaseRow, encode
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.writes import orders, receipts
@@ -128,13 +130,27 @@ class WriteService:
         self._parsing = anyio.CapacityLimiter(1)
         self._cluster_id = cluster_id
 
+    async def aclose(self) -> None:
+        """Stop waiting for the outcomes of writes."""
+        await self._once.aclose()
+
     def served(self) -> list[tuple[Operation, Answer]]:
         """All operations. The renewal is first, because the pattern of a lease's path would match
         the renewal's path too.
         """
         renewal = Operation("POST", f"{_LEASE}/renew", self._renew.__doc__, LeaseWrite, LeaseRow)
-        writes = ((route.operation(), partial(self._write, route)) for route in ROUTES)
-        return [(renewal, self._renew), *writes]
+        look_up = Operation("GET", _LEASE, self._look_up.__doc__, LeaseWrite, LeaseAnswer)
+        writes = ((route.operation(), partial(self._answer, route)) for route in ROUTES)
+        return [(renewal, self._renew), (look_up, self._look_up), *writes]
+
+    async def _look_up(self, watch: Watch, request: Request) -> Response:
+        """Ask the leader how long a lease has left, without renewing it.
+
+        A holder must not rely on `remaining_ms`, because time passes until the answer arrives.
+        """
+        about = asked(request, LeaseWrite)
+        lease = await self._sender.look_up(about.lease, about.wait_s)
+        return Response(encode(lease), 200, PLAIN | slot_headers(watch.listener.applied), JSON)
 
     async def _renew(self, watch: Watch, request: Request) -> Response:
         """Renew a lease: it lasts for `ttl_ms` from the time at which this request was sent.
@@ -148,10 +164,16 @@ class WriteService:
         headers = {**PLAIN, **slot_headers(watch.listener.applied)}
         return Response(encode(LeaseRow(lease.id, lease.ttl_ms)), 200, headers, JSON)
 
-    async def _write(self, route: WriteRoute, _watch: Watch, request: Request) -> Response:
-        sender, caller = self._sender, grant_in(request.scope)
-        check_role(caller)
-        about, headers = asked(request, route.question), headers_of(request, route.headers)
+    async def _answer(self, route: WriteRoute, _watch: Watch, request: Request) -> Response:
+        check_role(grant_in(request.scope))
+        return await self._write(route, request, asked(request, route.question))
+
+    async def _send(self, order: Order, request: Request, wait_s: float) -> Receipt:
+        caller, has_key = grant_in(request.scope), "idempotency-key" in request.headers
+        return await self._sender.send(order, caller, wait_s, has_key=has_key)
+
+    async def _write(self, route: WriteRoute, request: Request, about: AnyWrite) -> Response:
+        sender, headers = self._sender, headers_of(request, route.headers)
         if isinstance(headers, IfHeaders) and headers.match and not headers.slot_max:
             why = (
                 'If-Match does not contain an ETag from this service, such as "32". Use the ETag '
@@ -164,7 +186,7 @@ class WriteService:
             make = partial(order_of, about, await self._without_future(headers, about), body)
             is_long = len(body) > LONG_BYTES
             order = await run_sync(make, limiter=self._parsing) if is_long else make()
-            return await sender.send(order, caller, about.wait_s, has_key=bool(headers.once))
+            return await self._send(order, request, about.wait_s)
 
         async def attempt() -> Receipt:
             if not isinstance(about, FieldsWrite):
@@ -234,6 +256,23 @@ class _OwnReader:
 
 
 @asynccontextmanager
+async def writing(
+    sender: WriteSender, service: WriteService, cluster: ClusterConfig, credentials: Path
+) -> AsyncIterator[Writes]:
+    """Yield the routes of ``service``, and those for locks and registrations. During the block,
+    ``sender`` writes with the folder ``credentials``."""
+    listener = sender.watch.listener
+    writer = FolderWriter(sender, listener, cluster, credentials, "http.write", "clients of HTTP")
+    holders = Holders(sender, cluster.timing.lease_drift_ms)
+    served = service.served() + LockRoutes(holders).served() + RegistrationRoutes(holders).served()
+    async with anyio.create_task_group() as tasks, AsyncExitStack() as stack:
+        await tasks.start(writer.run)
+        stack.callback(writer.stop)
+        stack.push_async_callback(service.aclose)
+        yield Writes(sender.watch, served, writer.state)
+
+
+@asynccontextmanager
 async def open_writes(listener: Listener, setup: HttpSetup) -> AsyncIterator[Writes]:
     """Yield the HTTP routes that send to the voters as a client, valid while the block lasts: calls
     of the cluster's service if that add-on is installed, and writes if ``setup`` has a folder of
@@ -244,21 +283,15 @@ async def open_writes(listener: Listener, setup: HttpSetup) -> AsyncIterator[Wri
         reader = _OwnReader(listener, setup, tasks)
         stack.callback(reader.folder.stop)
         if setup.writer is not None:
-            writer = FolderWriter(
-                sender, listener, setup.cluster, setup.writer, "http.write", "clients of HTTP"
-            )
-            await tasks.start(writer.run)
-            stack.callback(writer.stop)
             once = OnceOnly(setup.sql.with_name(receipts.FILE))
-            stack.push_async_callback(once.aclose)
+            service = WriteService(sender, once, setup.cluster.cluster_id)
+            opening = writing(sender, service, setup.cluster, setup.writer)
+            writes = await stack.enter_async_context(opening)
             reports = await stack.enter_async_context(anyio.create_task_group())
             stack.callback(reports.cancel_scope.cancel)
-            served = WriteService(sender, once, setup.cluster.cluster_id).served()
-            holders = Holders(sender, setup.cluster.timing.lease_drift_ms)
-            served += LockRoutes(holders).served() + RegistrationRoutes(holders).served()
             if has_add_on("node"):
-                served += node_routes.NodeRoutes(sender, reports).served()
-            writes = Writes(sender.watch, served, writer.state)
+                of_nodes = node_routes.NodeRoutes(sender, reports).served()
+                writes = writes._replace(served=[*writes.served, *of_nodes])
         if has_add_on("service"):
             route = CallRoute(sender, once, reader.opened)
             calls = [(route.operation(), route.answer)]

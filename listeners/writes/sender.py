@@ -13,7 +13,7 @@ from typing import Final
 import anyio
 import msgspec
 
-from trex_paxos.client.driver.driver import Driver, grant_held_by, submit_for
+from trex_paxos.client.driver.driver import Driver, grant_held_by, lease_left_ms, submit_for
 from trex_paxos.client.holding.old_voters import check_voters
 from trex_paxos.core.access import Grant
 from trex_paxos.core.machine import OWN_MACHINE
@@ -39,6 +39,7 @@ from trex_paxos.core.request_errors import (
 )
 from trex_paxos.core.wire.messages import Outcome
 from trex_paxos.listeners.http.parameters import Level
+from trex_paxos.listeners.http.responses import LeaseAnswer
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStoppedError, replica_of
 from trex_paxos.listeners.writes.once import READ_IT, REPEAT_IT, UnknownOutcomeError
@@ -54,7 +55,7 @@ _NO_CREDENTIALS: Final = (
     "This listener has no credentials to write with. Run `trex cert issue --role writer etcd`, and "
     "start the listener with that folder as --write-credentials"
 )
-_ITS_OWN: Final = "The listener's credentials (--write-credentials) do not allow this"
+_OF_LISTENER: Final = "listener's credentials (--write-credentials)"
 
 
 class WrittenWatch(Watch):
@@ -78,9 +79,11 @@ class WrittenWatch(Watch):
 
 class WriteSender:
     """The writes of the service of ``listener``. The methods take the grant of the ``caller`` (None
-    for a caller without a certificate), and raise :class:`RefusedError`."""
+    for a caller without a certificate), and raise :class:`RefusedError`. ``agent`` is the name of
+    the agent that serves them; "" in a listener."""
 
-    def __init__(self, listener: Listener) -> None:
+    def __init__(self, listener: Listener, agent: str = "") -> None:
+        self.agent: Final = agent
         self.driver: Driver | None = None
         self.request_s: float = REQUEST_S
         self.watch: Final = WrittenWatch(listener)
@@ -99,7 +102,7 @@ class WriteSender:
         if isinstance(command, LeaseRevoke) and (prefixes := shared_prefixes(*limits)):
             # The state machine checks in the same slot that the lease holds nothing else.
             command = KvRevoke((await self._lease(command.lease, until_s)).etcd_id, prefixes)
-        data = command_for(caller, _encoded(command))
+        data = command_for(caller, encoded(command))
         driver = self._driver()
 
         async def settled(call: Awaitable[Outcome], *, goes_on: bool) -> Receipt:
@@ -118,7 +121,7 @@ class WriteSender:
                 if isinstance(error, Unauthorized) and isinstance(command, KvRevoke):
                     # The prefixes that the leader has refused may be the caller's.
                     raise RefusedError(403, "forbidden", str(error)) from None
-                raise _refusal(error) from None
+                raise self._refusal(error) from None
             receipt = order.receipt(outcome.body, outcome.slot)
             if following := order.next_after(receipt):
                 return await self.send(following, caller, wait_s, has_key=goes_on)
@@ -146,12 +149,12 @@ class WriteSender:
         try:
             return min(slot, await driver.settled_slot(wait_s))
         except TrexError as error:
-            raise _refusal(error) from None
+            raise self._refusal(error) from None
 
     def check(self, command: Command, caller: Grant | None) -> None:
         """Raise :class:`RefusedError` (403) for a ``caller`` that may not send ``command``, and for
         every caller while the service has no credentials to write with."""
-        command_for(caller, _encoded(command))
+        command_for(caller, encoded(command))
         self._driver()
 
     async def behind(self, slot: int, members: Iterable[Member], wait_s: float) -> tuple[str, ...]:
@@ -170,7 +173,7 @@ class WriteSender:
         except Unavailable:
             return asked.names
         except TrexError as error:
-            raise _refusal(error) from None
+            raise self._refusal(error) from None
 
     async def renew(self, lease_id: int, wait_s: float) -> Lease:
         """Have the leader renew a lease, and return the lease. Raises :class:`RefusedError`: 404 if
@@ -181,17 +184,43 @@ class WriteSender:
         try:
             alive = await self._driver().renew((lease_id,), until_s - anyio.current_time())
         except TrexError as error:
-            raise _refusal(error) from None
+            raise self._refusal(error) from None
         if not alive:
             raise no_lease(lease_id)
         return lease
+
+    async def look_up(self, lease_id: int, wait_s: float) -> LeaseAnswer:
+        """As :meth:`renew`, but only ask the leader how long the lease has left."""
+        until_s = anyio.current_time() + wait_s
+        await self._ready(wait_s)
+        lease = await self._lease(lease_id, until_s)
+        try:
+            left_ms = await lease_left_ms(self._driver(), lease_id, until_s - anyio.current_time())
+        except TrexError as error:
+            raise self._refusal(error) from None
+        if left_ms is None:
+            raise no_lease(lease_id)
+        return LeaseAnswer(lease_id, lease.ttl_ms, left_ms)
 
     async def check_grace_period(self, member_id: str, wait_s: float) -> None:
         """Raise :class:`RefusedError` (409) if a voter is too old for a member's grace period."""
         try:
             await check_voters(self._driver(), member_id, wait_s)
         except TrexError as error:
-            raise _refusal(error) from None
+            raise self._refusal(error) from None
+
+    def _refusal(self, error: TrexError) -> RefusedError:
+        """The response to a request of the driver that has failed."""
+        if isinstance(error, Unauthorized):
+            own = "agent's credentials" if self.agent else _OF_LISTENER
+            return RefusedError(403, "forbidden", f"The {own} do not allow this: {error}")
+        if isinstance(error, TooLarge):
+            return RefusedError(413, "too_large", str(error))
+        if had_no_effect(error):
+            return RefusedError(503, "unavailable", f"Nothing was done: {error}")
+        if type(error) is Rejected:
+            return RefusedError(409, error.reason, str(error))
+        return UnknownOutcomeError(str(error), READ_IT)
 
     def _driver(self) -> Driver:
         if self.driver is None:
@@ -227,25 +256,13 @@ class WriteSender:
         return lease
 
 
-def _encoded(command: Command | bytes) -> bytes:
+def encoded(command: Command | bytes) -> bytes:
+    """The bytes of ``command``. Raises :class:`RefusedError` (400) if it cannot be encoded."""
     try:
         return command if isinstance(command, bytes) else encode_command(command)
     except (OverflowError, ValueError) as error:
         why = f"A number has more than 64 bits, or a string is not valid Unicode: {error}"
         raise RefusedError(400, "invalid", why) from error
-
-
-def _refusal(error: TrexError) -> RefusedError:
-    """The response to a request of the driver that has failed."""
-    if isinstance(error, Unauthorized):
-        return RefusedError(403, "forbidden", f"{_ITS_OWN}: {error}")
-    if isinstance(error, TooLarge):
-        return RefusedError(413, "too_large", str(error))
-    if had_no_effect(error):
-        return RefusedError(503, "unavailable", f"Nothing was done: {error}")
-    if type(error) is Rejected:
-        return RefusedError(409, error.reason, str(error))
-    return UnknownOutcomeError(str(error), READ_IT)
 
 
 def no_lease(lease_id: int) -> RefusedError:

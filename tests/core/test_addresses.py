@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from trex_paxos.core.addresses import (
+    host_and_port,
     is_address,
     is_group,
     is_loopback,
@@ -99,3 +100,16 @@ def test_kinds_of_addresses():
     assert all(map(is_group, ("224.0.0.1", "239.255.9.9", "ff15::7400", "ff0e::1")))
     assert not any(map(is_group, ("books", "10.0.0.1", "fd00::1", "240.0.0.1")))
     assert not any(map(is_group, ("ff11::1", "ff12::1", "ff02::1"))), "another on each interface"
+
+
+@pytest.mark.parametrize(
+    ("address", "parts"),
+    [
+        ("db-1:80", ("db-1", 80)),
+        ("[FD00::7]:80", ("fd00::7", 80)),
+        ("db-1", ("db-1", 0)),
+        *((each, ("", 0)) for each in (None, ":80", "0.0.0.0:80", "[::]:80", "unix:80", "a:b")),
+    ],
+)
+def test_a_members_address_has_a_host_only_if_others_can_use_it(address, parts):
+    assert host_and_port(address) == parts

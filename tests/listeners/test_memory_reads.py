@@ -222,3 +222,21 @@ async def test_a_failed_process_ends_and_leaves_no_port_that_answers(backbone, t
         ended = await until("listener.run.ended")
         assert "upgrade" in ended["why"] and await process.wait() == BROKEN
     assert not any(each.exists() for each in sockets)
+
+
+@pytest.mark.full
+async def test_a_stale_stream_begins_with_the_stored_state_and_goes_on_with_the_voters(tmp_path):
+    web = Web(tmp_path / "http")
+    async with cluster(heartbeat_s=0) as voters:
+        await store_a_ring_and_stop(voters, tmp_path / "p")
+        async with listener_process(
+            voters, tmp_path, "listener.started", TREX_LISTENER_HTTP=f"unix:{web.address}"
+        ) as (_, until):
+            await until("listener.http.ready")
+            async with web.open("/v1/changes?since=0&kind=member&read=stale") as stream:
+                name, _, whole = await stream.event()
+                assert (name, [each["key"] for each in whole["changes"]]) == ("reset", ["a"])
+                assert stream.answer.headers["x-trex-age"] == "unconfirmed"
+                slot = voters.append(engine(MemberJoin("b")))
+                voters.down = set()
+                assert await stream.changes() == [(slot, "b", "b")]

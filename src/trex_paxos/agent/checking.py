@@ -58,14 +58,16 @@ def check_agent(file: Path, held_port: str | None) -> Settings:
             check_file(options)
         except RenderError as error:
             raise ConfigError(f"{place(f'files.{name}')}: {error}") from error
-    if settings.http and held_port not in (None, settings.http):
-        with listening(place("http"), settings.http):
-            pass
+    held = f" {held_port} {os.environ.get(HELD_VARIABLE, '')} "  # a path may contain spaces
+    for key, address in (("http", settings.http), ("http_write", settings.http_write)):
+        if address and held_port is not None and f" {address} " not in held:
+            with listening(place(key), address):
+                pass
     if settings.dns and held_port is not None:
         from trex_paxos.agent.dns.sockets import bound
 
         for key in settings.dns_sockets():
-            if key not in os.environ.get(HELD_VARIABLE, "").split():
+            if f" {key} " not in held:
                 bound(key, settings.places["dns"]).close()
     # The agent does without a store that it may not use. So that must not block each reload.
     is_new_store = str(settings.store) != os.environ.get(STORE_VARIABLE)

@@ -62,7 +62,8 @@ def load_modules(settings: Settings) -> None:
         "agent.store": settings.store,
         "listeners.store.storage": settings.store,
         "listeners.sql.unix_socket": settings.store,
-        "agent.port": settings.http,
+        "agent.port": settings.http or settings.http_write,
+        "agent.writes": settings.http_write,
         "agent.dns.port": settings.dns,
         "agent.dns.reports": settings.dns,
         "agent.file_trial": settings.files,  # with all that keeps files
@@ -143,6 +144,7 @@ class ListenerThread:
         self._store: AgentStore | None = None
         self._listener: Listener | None = None
         self._files: dict[str, KeptFile] = {}
+        self._ports: dict[str, Port] = {}
         self._must_end: Future[None] = Future()
         self._has_ended = anyio.Event()
 
@@ -337,9 +339,8 @@ class ListenerThread:
             self._store = AgentStore(folder, self._settings.history)
         self._loop, stopping = asyncio.get_running_loop(), anyio.Event()
         asyncio.wrap_future(self._must_end).add_done_callback(lambda _: stopping.set())
-        # The port closes `stack` when it gets a listener, so DNS cannot be on it.
         async with anyio.create_task_group() as tasks, AsyncExitStack() as stack:
-            settings, port, metrics = self._settings, None, []
+            settings, metrics = self._settings, []
             if settings.dns:
                 from trex_paxos.agent.dns.port import DnsPort
                 from trex_paxos.agent.dns.reports import METRICS
@@ -348,33 +349,34 @@ class ListenerThread:
                 sockets = [self._sockets[each] for each in settings.dns_sockets()]
                 tasks.start_soon(dns.run, sockets, stopping)
                 metrics.append((METRICS, dns.answers))
-            if sock := self._sockets.get(settings.http):
+            for address in filter(None, (settings.http, settings.http_write)):
                 from trex_paxos.agent.port import AGENT_METRICS, Port
 
                 reports = [(AGENT_METRICS, self._reaches_voters), *metrics]
-                port = Port(sock, stack, reports, is_insecure=settings.http_insecure)
-            await self._part.run_with_retries(
-                partial(self._try_to_follow, port, stopping), stopping
-            )
+                refusing = await stack.enter_async_context(AsyncExitStack())
+                self._ports[address] = Port(
+                    self._sockets[address], refusing, reports, is_insecure=settings.http_insecure
+                )
+            await self._part.run_with_retries(partial(self._try_to_follow, stopping), stopping)
             await self._alarm.end()
 
-    async def _try_to_follow(self, port: Port | None, stopping: anyio.Event) -> None:
+    async def _try_to_follow(self, stopping: anyio.Event) -> None:
         found = None
         try:
             found = await found_on_disk(self._find)
-            await self._follow(*found, port, stopping)
+            await self._follow(*found, stopping)
         except Exception as error:
             has_started = self._listener is not None  # and so has sent reports of its own
             self._listener, self._files = None, {}
             self._part.record_failure(only(error))
-            if port is not None:
+            for port in self._ports.values():
                 await port.refuse_reads()
             if found and not has_started:
                 await self._alarm.report(*found)
             raise
 
     async def _follow(
-        self, cluster: ClusterConfig, credentials: Path, port: Port | None, stopping: anyio.Event
+        self, cluster: ClusterConfig, credentials: Path, stopping: anyio.Event
     ) -> None:
         from trex_paxos.listeners.listener import internals_of, open_listener
 
@@ -399,10 +401,26 @@ class ListenerThread:
                 tasks.start_soon(file.run, listener)
             internals_of(listener).reports.look_for_problems = self._problems.look
             await self._report_files(listener)
-            if port is not None:
-                await port.serve(listener, stopping)
-            await stopping.wait()
+            await self._serve(listener, cluster, credentials, stopping)
             tasks.cancel_scope.cancel()
+
+    async def _serve(
+        self, listener: Listener, cluster: ClusterConfig, credentials: Path, stopping: anyio.Event
+    ) -> None:
+        """Serve the HTTP ports, if there are any, until ``stopping`` is set."""
+        settings = self._settings
+        async with anyio.create_task_group() as servers:
+            if port := self._ports.get(settings.http):
+                from trex_paxos.agent.port import without_writes
+
+                reads = without_writes(listener, settings.http_write)
+                servers.start_soon(port.serve, reads, stopping)
+            if port := self._ports.get(settings.http_write):
+                from trex_paxos.agent.writes import open_writes
+
+                async with open_writes(listener, cluster, credentials, self._folder) as writes:
+                    await port.serve(writes, stopping)
+            await stopping.wait()
 
     async def _report_wait(self, listener: Listener) -> None:
         while True:

@@ -30,7 +30,7 @@ def check_limits(settings: Settings, path: Path) -> None:
     """Raise :class:`ConfigError` if ``settings``, read from ``path``, do more than keep files, or
     if another user can change them."""
     for key, place in settings.places.items():
-        if key in ("http", "store", "dns") or key.startswith("members."):
+        if key in ("http", "http_write", "store", "dns") or key.startswith("members."):
             raise ConfigError(
                 f"{place}: {key}: the proxy agent may only render files, because it runs as root. "
                 "Move this setting to /etc/trex/agent.d, which trex-agent reads"

@@ -22,7 +22,7 @@ from trex_paxos.core.cluster import ConfigError
 
 VARIABLE: Final = "_TREX_AGENT_HANDOVER"
 HELD_VARIABLE: Final = "_TREX_AGENT_HELD"
-"""Tells ``trex agent check`` the agent's sockets of DNS. An older version would refuse a flag."""
+"""Tells ``trex agent check`` the sockets of DNS and writes. Older versions would refuse a flag."""
 STORE_VARIABLE: Final = "_TREX_AGENT_STORE"
 """Tells it the folder of the agent's store, in the same way."""
 VARIABLE_BYTES_MAX: Final = 120_000
@@ -71,11 +71,11 @@ def _program() -> list[str]:
     return [str(Path(sys.argv[0]).absolute())]
 
 
-def check_installed(file: Path, http: str, dns_sockets: list[str], store: Path | None) -> None:
+def check_installed(file: Path, http: str, sockets: list[str], store: Path | None) -> None:
     """Raise :class:`ConfigError` unless the installed version can run ``file`` in place of an agent
-    that listens at ``http`` and ``dns_sockets``, and has ``store``. This blocks."""
+    that listens at ``http`` and ``sockets``, and has ``store``. This blocks."""
     command = [*_program(), "agent", "check", f"--held-port={http}", str(file.absolute())]
-    held = {HELD_VARIABLE: " ".join(dns_sockets), STORE_VARIABLE: str(store or "")}
+    held = {HELD_VARIABLE: " ".join(sockets), STORE_VARIABLE: str(store or "")}
     try:
         ran = subprocess.run(
             command,

@@ -10,6 +10,7 @@ import logging
 import os
 import signal
 import socket
+import stat
 import time
 from contextlib import ExitStack, closing, suppress
 from functools import partial
@@ -99,6 +100,7 @@ def _listen(
         )
     inherited, sockets = dict(handover.sockets), {}
     wanted = [("--run-dir", _address_in(folder)), ("http", settings.http)]
+    wanted += [("http_write", settings.http_write)]
     wanted += [("dns", each) for each in settings.dns_sockets()]
     for key, address in wanted:
         if address in inherited:
@@ -112,7 +114,17 @@ def _listen(
             sockets[address], _ = stack.enter_context(listening(key, address))
     for descriptor in inherited.values():
         os.close(descriptor)
+    if settings.http_write:
+        with suppress(FileNotFoundError):  # an inherited socket may have lost its file
+            _open_to_group(Path(settings.http_write.removeprefix("unix:")))
     return sockets
+
+
+def _open_to_group(path: Path) -> None:
+    """Let the directory's group use the socket ``path``, but only if the directory is setgid."""
+    folder = path.parent.stat()
+    is_shared = folder.st_mode & stat.S_ISGID and folder.st_gid == path.stat().st_gid
+    path.chmod(0o660 if is_shared else 0o600)
 
 
 def _address_in(folder: Path) -> str:
@@ -284,7 +296,9 @@ class Agent:
 
     def _check_reload(self) -> None:
         """Raise :class:`ConfigError` if the next program could not replace this one."""
-        check_installed(self._file, self._http, self._settings.dns_sockets(), self._settings.store)
+        settings = self._settings
+        held = [*settings.dns_sockets(), settings.http_write]
+        check_installed(self._file, self._http, held, settings.store)
         if self._members.client or self._listener.ring()["slot"] is not None:
             cluster, credentials = self._find()
             Credentials(credentials, cluster.cluster_id_bytes)
@@ -293,7 +307,7 @@ class Agent:
                     "the cluster file now describes another cluster, for example after a restore. "
                     "A reload would keep the leases of the old cluster. Restart the agent"
                 )
-        if (self._http or self._settings.dns) and self._listener.is_cut_off():
+        if (self._http or settings.http_write or settings.dns) and self._listener.is_cut_off():
             raise ConfigError(
                 "the agent cannot reach the voters, so it would be unable to answer lookups after "
                 "a reload. Reload when the voters are back. A restart would also lose the agent's "

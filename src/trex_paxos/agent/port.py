@@ -1,4 +1,5 @@
-"""The agent's HTTP port, which serves read-only lookups, health probes and metrics."""
+"""The agent's HTTP ports. Each serves lookups, health probes and metrics, and ``writes`` adds more
+routes to the socket of ``http_write``."""
 
 from __future__ import annotations
 
@@ -16,8 +17,9 @@ from trex_paxos.core.monitoring.metrics import Metric
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.listeners.http.anonymous import without_keys
-from trex_paxos.listeners.http.app import application
-from trex_paxos.listeners.listener import Listener, internals_of, replica_of
+from trex_paxos.listeners.http.app import Writes, application_with
+from trex_paxos.listeners.http.watch import Watch
+from trex_paxos.listeners.listener import SOCKET_FILE, Listener, internals_of, replica_of
 from trex_paxos.runtime.http.auth import OPEN_PATHS, SQL_PATH, Guarded
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.guard import Guard
@@ -33,15 +35,24 @@ AGENT_METRICS: Final = (
     ),
 )
 _TO_OPEN: Final = (
-    'For other requests, set `http = "unix:PATH"` in the agent\'s configuration. To show all data '
+    'For other reads, set `http = "unix:PATH"` in the agent\'s configuration. To show all data '
     "to every local user, set `http_insecure = true`"
 )
 
 
-def _reads(listener: Listener, metrics: Reports, *, shows_keys: bool) -> ASGIApp:
-    api: ASGIApp = application(listener)
+def without_writes(listener: Listener, http_write: str) -> Writes:
+    """The routes of the setting ``http``. ``http_write`` is the value of that setting."""
+    how = (
+        f"use the agent's socket, {http_write}" if http_write else 'set `http_write = "unix:PATH"`'
+    )
+    return Writes(Watch(listener), advice=f"For writes, leases, locks and registrations, {how}")
+
+
+def _application(writes: Writes, metrics: Reports, *, shows_keys: bool) -> ASGIApp:
+    listener = writes.watch.listener
+    api: ASGIApp = application_with(writes, listener.directory and listener.directory / SOCKET_FILE)
     if not shows_keys:
-        api = without_keys(api, _TO_OPEN)
+        api = without_keys(api, f"{writes.advice}. {_TO_OPEN}")
     monitor = Monitor(metrics)
     health = monitor.application(status=False)
 
@@ -95,13 +106,14 @@ class Port:
             server = serving(answer, self._sock.dup(), drains=True)
             await self._refusing.enter_async_context(server)
 
-    async def serve(self, listener: Listener, stopping: anyio.Event) -> None:
-        """Answer from ``listener`` until ``stopping`` is set."""
+    async def serve(self, writes: Writes, stopping: anyio.Event) -> None:
+        """Serve reads and ``writes`` until ``stopping`` is set."""
+        listener = writes.watch.listener
         await self._refusing.aclose()
         self._refuses = False
         host = "" if self._sock.family == socket.AF_UNIX else self._sock.getsockname()[0]
         guard = Guard(replica_of(listener).cluster_id, lambda: None, host, is_local=True)
         internals_of(listener).reports.http = EtcdState.ONLY_READS
-        reads = _reads(listener, self._metrics, shows_keys=self._is_insecure or not host)
-        async with serving(Guarded(reads, guard), self._sock.dup(), drains=True):
+        app = _application(writes, self._metrics, shows_keys=self._is_insecure or not host)
+        async with serving(Guarded(app, guard), self._sock.dup(), drains=True):
             await stopping.wait()

@@ -60,6 +60,9 @@ def read_settings(path: Path) -> Settings:
             _add(settings, file)
     if for_proxies.is_for_proxies():
         for_proxies.check_limits(settings, path)
+    if settings.http_write and settings.http_write == settings.http:
+        place = f"{settings.places['http']}: http"
+        raise ConfigError(f"{place}: the socket of http_write serves lookups too. Omit `http`")
     if settings.dns and split_port(settings.http) in map(split_port, settings.dns.listen):
         place = f"{settings.places['dns']}: dns: listen"
         raise ConfigError(
@@ -139,6 +142,8 @@ def _add(settings: Settings, file: Path) -> None:
         settings.http = _local_address(top.http, folder)
     if top.http_insecure:
         settings.http_insecure = True
+    if top.http_write:
+        settings.http_write = _socket_address(top.http_write, folder)
     if top.store:
         settings.store = folder / top.store
     if "history" in keys:
@@ -171,6 +176,15 @@ def _take_tables(keys: dict[str, Any], kind: str) -> dict[str, dict[str, Any]]:
     if not isinstance(tables, dict) or not all(isinstance(each, dict) for each in tables.values()):
         raise ValueError(f"{kind}: each entry must be a named table that begins with [{kind}.NAME]")
     return tables
+
+
+def _socket_address(address: str, folder: Path) -> str:
+    if not address.startswith("unix:") or address == "unix:":
+        raise ValueError(
+            f"http_write: {address!r} is not a Unix socket. Use unix:PATH, because every local "
+            "user could write through a port"
+        )
+    return _local_address(address, folder)
 
 
 def _local_address(address: str, folder: Path) -> str:

@@ -49,6 +49,8 @@ class TopTable(Struct, frozen=True):
     """Where to serve lookups, `/readyz` and `/metrics`: a loopback HOST:PORT, or unix:PATH."""
     http_insecure: bool = False
     """Also serve keys and changes at a loopback `http` port, which every local user can call."""
+    http_write: str = ""
+    """A unix:PATH that also takes writes, locks and registrations, with the agent's permissions."""
     store: str = ""
     """The store's directory. Query it with `trex sql --dir`, since `http` serves no SQL."""
     history: int | str = "auto"
@@ -258,6 +260,7 @@ class Settings(Struct):
     name: str
     http: str = ""
     http_insecure: bool = False
+    http_write: str = ""
     store: Path | None = None
     history: int | str = "auto"
     dns: DnsTable | None = None

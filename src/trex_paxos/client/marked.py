@@ -15,7 +15,9 @@ from msgspec.structs import replace
 
 from trex_paxos.core.metadata.commands import ATTRIBUTES_MAX, Member, MemberUpdate, Reason
 from trex_paxos.core.metadata.members.marks import (
+    AGENT,
     NAMES,
+    STRICT,
     marks_of,
     own_attributes,
     unless_undone,
@@ -29,15 +31,17 @@ CHECK_INTERVAL_S: Final = 1.0
 CHECK_TIMEOUT_S: Final = 1.25
 CHECK_FAILURES: Final = 3
 """With these three defaults, a hung program is down within 5 seconds."""
-OWN_ATTRIBUTES_MAX: Final = ATTRIBUTES_MAX - len(NAMES)
+OWN_ATTRIBUTES_MAX: Final = ATTRIBUTES_MAX - len(NAMES - {STRICT, AGENT})
+"""A strict member has no grace period, so its mark takes the place of ``trex.lease``."""
 
 
-def check_room(attributes: Mapping[str, str]) -> None:
-    """Raises Rejected if ``attributes`` leave no room for the marks."""
-    if len(own_attributes(attributes)) > OWN_ATTRIBUTES_MAX:
+def check_room(attributes: Mapping[str, str], agent: str = "") -> None:
+    """Raises Rejected if ``attributes`` leave no room for the marks, and one for an ``agent``."""
+    most = OWN_ATTRIBUTES_MAX - bool(agent)
+    if len(own_attributes(attributes)) > most:
         raise Rejected(
             Reason.INVALID,
-            f"a member with a check or a grace time can have at most {OWN_ATTRIBUTES_MAX} "
+            f"a member with a check or a grace time can have at most {most} "
             "attributes, because TRex reserves the rest. Remove some",
         )
 
@@ -68,7 +72,7 @@ def keeping_marks(found: Member, update: MemberUpdate) -> MemberUpdate | None:
             marks = replace(marks, set_state=update.state, set_at_ms=round(time.time() * 1000))
     elif found.state not in (marks.state, "up"):  # set by a writer that knows no marks
         marks = replace(marks, set_state=found.state)
-    check_room(update.attributes or {})
+    check_room(update.attributes or {}, marks.agent)
     attributes = found.attributes if update.attributes is None else update.attributes
     return replace(update, state=marks.state, attributes=with_marks(attributes, marks))
 

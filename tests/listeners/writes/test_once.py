@@ -158,18 +158,18 @@ async def test_a_write_that_no_voter_got_may_be_sent_again(tmp_path):
 def test_space_is_shared_and_no_young_key_is_dropped(tmp_path, monkeypatch):
     now_s = 0.0
     monkeypatch.setattr(receipts, "time", type("Clock", (), {"time": lambda: now_s}))
-    monkeypatch.setattr(receipts, "BYTES_MAX", 8 * receipts.ENTRY_BYTES)
+    room = receipts.LISTENER_ROOM._replace(bytes_max=8 * receipts.ENTRY_BYTES)
 
     def note(caller, numbers):
         return [kept.note(KeyedRequest(b"%s%d" % (caller, n), caller, b"")) for n in numbers]
 
-    with closing(Receipts(tmp_path / "file")) as kept:
+    with closing(Receipts(tmp_path / "file", room)) as kept:
         assert note(b"a", range(5)) == 4 * [True] + [False]
         assert note(b"b", [0]) == [True]
         kept.keep(KeyedRequest(b"b0", b"b", b""), Receipt(200, bytes(receipts.ENTRY_BYTES), 7))
         assert note(b"b", [1]) == [False], "its answer counts"
-    with closing(Receipts(tmp_path / "file")) as kept:
-        now_s = receipts.KEPT_S_MIN - 1
+    with closing(Receipts(tmp_path / "file", room)) as kept:
+        now_s = room.kept_s_min - 1
         assert note(b"a", [4]) == [False]
         now_s += 1
         assert note(b"a", [4]) == [True]

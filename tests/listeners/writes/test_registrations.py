@@ -227,3 +227,58 @@ async def test_bad_input_names_its_field_and_changes_nothing(web, client, route,
     answer = await web.put(f"{route}/bad?lease={await web.grant()}", body)
     assert answer.error == INVALID and field in answer.json["message"]
     assert await client.member("bad") is None
+
+
+@pytest.mark.parametrize(
+    "address", [":8080", "0.0.0.0:8080", "[::]:80", "host:undefined", "host:0", "http://host:80"]
+)
+async def test_an_address_that_nobody_can_use_is_rejected(web, client, address):
+    answer = await web.put(f"registrations/slip?lease={await web.grant()}", {"address": address})
+    assert answer.error == INVALID and repr(address) in answer.json["message"]
+    assert await client.member("slip") is None
+
+
+async def test_a_registration_can_name_its_ring(web, client):
+    await client.rings.create("named", prefix="named/")
+    for name, ring, status in (
+        ("namd/1", "named", 400),
+        ("named/1", "default", 400),
+        ("other/1", "other", 400),
+        ("named/1", "named", 200),
+        ("plain/1", "default", 200),
+    ):
+        answer = await web.put(f"registrations/{name}?lease={await web.grant()}", {"ring": ring})
+        assert answer.status == status and bool(await client.member(name)) == (status == 200)
+
+
+async def test_null_means_absent(web):
+    fields = "address", "zone", "weight", "attributes", "grace_ms", "strict", "ring"
+    lease = await registered(web, "nulls", **dict.fromkeys(fields))
+    assert await report(web, "nulls", lease, "passing", error=None) == ("up", None)
+    assert await report(web, "nulls", lease, "failing", error=None) == ("down", "failing")
+    assert await report(web, "nulls", lease, None) == INVALID
+    assert (await web.put(f"locks/nulls?lease={await web.grant()}", {"value": None})).status == 200
+
+
+async def test_a_strict_member_is_found_only_while_it_passes(web, client):
+    await client.rings.create("db", prefix="db/")
+    lease = await registered(web, "db/1", strict=True)
+    for status, error, why in (
+        ("failing", "refused", "starting"),
+        ("failing", "", "standby"),
+        ("passing", "", None),
+        ("failing", "", "standby"),
+        ("failing", "refused", "failing"),
+        ("passing", "", None),
+        ("failing", "refused", "failing"),
+    ):
+        assert (await report(web, "db/1", lease, status, error=error))[1] == why
+        picked = (await web.get("ring/pick?ring=db&key=a")).json["id"]
+        assert picked == (None if why else "db/1")
+        await client.update("db/1", attributes={"by": status})  # it must keep the mark
+        written = await client.member("db/1")
+        assert (await report(web, "db/1", lease, status, error=error))[1] == why
+        assert await client.member("db/1") == written
+    assert (await web.put(f"registrations/db/1?lease={lease}")).error == INVALID
+    kept = await web.put(f"registrations/db/2?lease={lease}", KEPT | {"strict": True})
+    assert kept.error == INVALID

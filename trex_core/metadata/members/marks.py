@@ -25,7 +25,9 @@ SINCE: Final = "trex.since_ms"
 ERROR: Final = "trex.error"
 SET_STATE: Final = "trex.set_state"
 SET_AT: Final = "trex.set_at_ms"
-NAMES: Final = frozenset({GRACE, LEASE, DOWN, SINCE, ERROR, SET_STATE, SET_AT})
+STRICT: Final = "trex.strict"
+AGENT: Final = "trex.agent"
+NAMES: Final = frozenset({GRACE, LEASE, DOWN, SINCE, ERROR, SET_STATE, SET_AT, STRICT, AGENT})
 
 _WHYS: Final[Mapping[str, Why]] = {why: why for why in get_args(Why)}
 _SET_STATES: Final = ("joining", "draining", "down")
@@ -64,6 +66,10 @@ class Marks(msgspec.Struct, frozen=True, kw_only=True):
     """The state that an operator has set, such as "draining"; "" if none."""
     set_at_ms: int = 0
     """When the operator has set that state, like ``since_ms``; 0 if unknown."""
+    strict: bool = False
+    """True for a strict member that is registered over HTTP, where no holder remembers that."""
+    agent: str = ""
+    """The name of the agent at whose socket the member is registered; "" if there is none."""
 
     @property
     def state(self) -> str:
@@ -96,6 +102,8 @@ def marks_of(member: Member) -> Marks | None:
         error=attributes.get(ERROR, ""),
         set_state=set_state if set_state in _SET_STATES else "",
         set_at_ms=_number(attributes.get(SET_AT, "")),
+        strict=STRICT in attributes,
+        agent=attributes.get(AGENT, ""),
     )
 
 
@@ -126,6 +134,8 @@ def with_marks(attributes: Mapping[str, str], marks: Marks) -> dict[str, str]:
         ERROR: marks.error,
         SET_STATE: marks.set_state,
         SET_AT: marks.set_at_ms,
+        STRICT: int(marks.strict),
+        AGENT: marks.agent,
     }
     written = {name: str(value) for name, value in optional.items() if value}
     return own_attributes(attributes) | {GRACE: str(marks.grace_ms)} | written

@@ -29,7 +29,7 @@ from trex_paxos.agent.dns.wire import (
     encode_record,
     pointer,
 )
-from trex_paxos.core.addresses import is_address, kept, split_port, why_no_host
+from trex_paxos.core.addresses import host_and_port, is_address
 
 WEIGHT_FACTOR: Final = 256
 """HAProxy divides the weight of an SRV record by this."""
@@ -47,15 +47,6 @@ class Server(NamedTuple):
     target: bytes
     srv: bytes
     """The member's SRV record, which ends with ``target``; empty without a port."""
-
-
-def host_and_port(address: str | None) -> tuple[str, int]:
-    """The parts of a member's address. The host is "" if it is unusable, and no port is 0."""
-    host, port = split_port(address or "") or (kept(address or ""), 0)
-    # With a wildcard, a client would call its own machine. unix:80 is the path of a socket.
-    if why_no_host(host) or host.lower() in ("0.0.0.0", "::", "unix"):
-        return "", 0
-    return host, port
 
 
 def server_at(address: str | None, weight: int, domain: str, ttl: int, agent: str) -> Server | None:

@@ -7,8 +7,7 @@ from typing import Final
 
 from trex_paxos.agent.control import Answer
 from trex_paxos.agent.dns.labels import DEFAULT, rings_by_label
-from trex_paxos.agent.dns.records import host_and_port
-from trex_paxos.core.addresses import is_address
+from trex_paxos.core.addresses import host_and_port, is_address
 from trex_paxos.core.metadata.rings.specs import members_of
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.metrics import Metric

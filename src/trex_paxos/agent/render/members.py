@@ -18,7 +18,12 @@ from jinja2 import Undefined
 from trex_paxos.agent.render.flags import Flags
 from trex_paxos.agent.render.origins import Absent, Origin, origin_of, traced
 from trex_paxos.agent.render.words import NO_WORD, UnsafeText, guarded
-from trex_paxos.core.addresses import is_address, is_ipv6, kept, split_port, why_no_host, with_port
+from trex_paxos.core.addresses import (
+    host_and_port,
+    is_address,
+    is_ipv6,
+    with_port,
+)
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.marks import own_attributes
 
@@ -155,15 +160,13 @@ class TemplateMember(_Guarded):
 
 def _address_parts(text: str) -> dict[str, object]:
     """The fields that come from an address; none if ``text`` is neither HOST:PORT nor HOST."""
-    host, port = split_port(text) or (kept(text), None)
-    is_socket = host.lower() == "unix"  # nginx reads unix:80 as the path of a socket
-    is_wildcard = host in ("0.0.0.0", "::")  # a proxy would call its own machine
-    if why_no_host(host) or is_socket or is_wildcard:
+    host, port = host_and_port(text)
+    if not host:
         return {}
     address = f"[{host}]" if is_ipv6(host) else host
     return {
         "address": with_port(host, port) if port else address,
         "host": host,
         "ip": host if is_address(host) else None,
-        "port": port,
+        "port": port or None,
     }

@@ -103,6 +103,8 @@ def marks_to_keep(found: Member, remembered: Marks | None, lease: int, *, serves
     is_own = marks is not None and holder_of(found) == lease
     if remembered and not is_own:
         marks = remembered
+    elif marks and not is_own:
+        marks = replace(marks, agent="")  # it was the previous holder's
     marks = unless_undone(marks or Marks(grace_ms=0), found)
     if remembered and marks.state != found.state == remembered.state:
         return remembered  # the state is as before, so the marks are an outdated copy

@@ -114,6 +114,8 @@ class Guarded:
             return
         scope["state"][GRANT] = caller.grant
         scope["state"][CEILING] = caller.ceiling
+        connection = cast("Connection", scope["state"][CONNECTION])
+        connection.is_waiting = kind in _RIVALS
         self._count(kind, caller.name, shown.address, 1)
         try:
             if caller.proof is None and self._guard.ceiling is None:
@@ -121,6 +123,7 @@ class Guarded:
             else:
                 await self._while_allowed(scope, receive, send, shown, caller)
         finally:
+            connection.is_waiting = False
             self._count(kind, caller.name, shown.address, -1)
 
     async def _caller(self, shown: Presented) -> Admitted:

@@ -48,6 +48,8 @@ class Connection(H11Protocol):
         super().__init__(config, server_state, {**app_state, CONNECTION: self}, _loop)
         self.idle_number: int | None = None
         """Lower for a connection that became idle earlier; None during a request."""
+        self.is_waiting = False
+        """True during a stream, a long poll or a wait for a lock, which a client can resume."""
         self._requests: set[anyio.CancelScope] = set()  # the next may come before one has ended
         self._late: asyncio.TimerHandle | None = None
         self._stuck: asyncio.TimerHandle | None = None

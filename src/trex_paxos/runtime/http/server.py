@@ -105,7 +105,12 @@ async def _refresh(state: ServerState, acceptor: _RenewedAcceptor) -> None:
 
 
 async def _drain(state: ServerState, acceptor: Acceptor) -> None:
-    """End the connections by their answers. Closing one could cross a request on its way."""
+    """End the connections by their answers. Closing one could cross a request on its way.
+    Waiting requests are broken off, because they would hold up the next server's clients."""
+    connections = cast("set[Connection]", state.connections)
+
+    def active() -> set[Connection]:
+        return {each for each in connections if not each.is_waiting}
 
     async def wait_while(is_open: Callable[[], object]) -> None:
         with anyio.move_on_after(DRAIN_S):
@@ -113,10 +118,12 @@ async def _drain(state: ServerState, acceptor: Acceptor) -> None:
                 await anyio.sleep(DRAIN_POLL_S)
 
     state.default_headers = [*state.default_headers, (b"connection", b"close")]
-    old = set(state.connections)
-    await wait_while(lambda: state.connections & old)
+    old = set(connections)
+    await wait_while(lambda: active() & old)
     acceptor.stop_accepting()
-    await wait_while(lambda: acceptor.new or state.connections - old)
+    await wait_while(lambda: acceptor.new or active() - old)
+    for connection in connections - active():
+        connection.abort()
 
 
 @asynccontextmanager
@@ -152,7 +159,7 @@ async def serving(
         yield
         if drains:
             refreshing.cancel()
-            lasting = set(state.tasks)  # new connections must not wait for a stream
+            lasting = set(state.tasks)  # they have the time of the drain to finish
             await _drain(state, acceptor)
     finally:
         refreshing.cancel()

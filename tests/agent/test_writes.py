@@ -1,0 +1,369 @@
+"""The socket at which the agent takes writes, locks and registrations."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import sqlite3
+import stat
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, closing, suppress
+from pathlib import Path
+
+import anyio
+import pytest
+
+from tests.agent.machine import request
+from tests.helpers.command import Ran
+from tests.helpers.releases import VERSIONS, check_out
+from tests.helpers.waiting import SOON_S, until, until_async
+from tests.listeners.writes.answers import FORBIDDEN
+from tests.listeners.writes.languages import NODE, needs_node, open_site
+from tests.listeners.writes.served import PATIENT_S, Caller, issued
+from trex_paxos import open_listener
+from trex_paxos.agent import for_proxies, writes
+from trex_paxos.agent.port import Port
+from trex_paxos.core.access import Grant
+from trex_paxos.listeners.writes.orders import Receipt
+from trex_paxos.listeners.writes.receipts import KeyedRequest, Receipts
+from trex_paxos.runtime.http.binding import listening
+from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.runtime.identity.cluster_file import read_cluster
+from trex_paxos.testing.cluster import open_cluster
+
+BUSY = (503, "busy")
+TREX = Path(sys.executable).with_name("trex")
+EVERYTHING = """
+    const changes = trex.watch("go/");
+    const key = async (name) => {
+      while (!(await changes.next()).value.changes.some((each) => each.key === name));
+    };
+    await trex.lock("job", async ({ token }) => {
+      console.log("holds", token);
+      await key("go/release");
+    }, { ttlMs: 60_000 });
+
+    await trex.elect("lead", "me:80", async ({ signal }) => {
+      console.log("leads");
+      await sleep(600_000, null, { signal });
+    }, { ttlMs: 6000 }).catch((error) => console.log(error.code));
+
+    const stop = new AbortController();
+    let check = () => true;
+    const options = { intervalMs: 20, timeoutMs: 100, lingerMs: 0, signal: stop.signal };
+    const registered = trex.register("web/1", { address: "me:80" }, () => check(), options);
+    while (!(await trex.pick("k"))) await sleep(20);
+    console.log("picked", (await trex.pick("k")).address);
+    check = () => new Promise(() => {});
+    await key("go/stop");
+    stop.abort();
+    await registered;
+    await changes.return();
+"""
+
+
+# --- the routes, in this process ------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module")
+async def cluster():
+    async with open_cluster(1) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+async def client(cluster):
+    return await cluster.client(deadline_s=PATIENT_S)
+
+
+@pytest.fixture(scope="module")
+async def sockets(cluster, tmp_path_factory):
+    """Callers of three agents. The first two share a certificate for ``web/``, as a fleet does."""
+    config, _ = read_cluster(cluster.config_path)
+    fleet = issued(cluster, Grant("web", "writer", ("web/",)))
+    unlimited = issued(cluster, Grant("all", "writer"))
+    callers, stopping = [], anyio.Event()
+    async with AsyncExitStack() as stack:
+        ports = []
+        for name, credentials in (("here", fleet), ("there", fleet), ("unlimited", unlimited)):
+            folder = tmp_path_factory.mktemp(name)
+            sock, _ = stack.enter_context(listening("http_write", f"unix:{folder}/s"))
+            following = open_listener(config, cluster.credentials("listener"), name=name)
+            listener = await stack.enter_async_context(following)
+            await listener.wait_ready(PATIENT_S)
+            opening = writes.open_writes(listener, config, credentials, folder)
+            routes = await stack.enter_async_context(opening)
+            ports.append((Port(sock, AsyncExitStack(), [], is_insecure=False), routes))
+            callers.append(Caller(folder / "s"))
+        async with anyio.create_task_group() as servers:
+            for port, routes in ports:
+                servers.start_soon(port.serve, routes, stopping)
+            yield callers
+            stopping.set()
+
+
+def txn(*operations):
+    return {"then": list(operations)}
+
+
+@pytest.mark.anyio
+@pytest.mark.full
+async def test_the_agents_certificate_limits_every_write(sockets, client):
+    here = sockets[0]
+    for prefix, status in (("web/", 200), ("db/", 403)):
+        await client.put(f"{prefix}old", "1")
+        answers = [
+            await here.put(f"config/{prefix}a", b"1"),
+            await here.delete(f"config/{prefix}old"),
+            await here.post("txn", txn({"put": {"key": f"{prefix}b", "value": "1"}})),
+        ]
+        answers += [
+            await here.put(f"{route}/{prefix}c?lease={await here.grant()}")
+            for route in ("locks", "elections", "registrations")
+        ]
+        lease = (await client.grant(600_000)).slot
+        await client.put(f"{prefix}leased", "1", lease=lease)
+        answers.append(await here.delete(f"leases/{lease}"))
+        assert [each.status for each in answers] == [status] * 7
+    assert "The agent's credentials do not allow this" in answers[0].json["message"]
+    assert [each.key for each in await client.list("db/")] == ["db/leased", "db/old"]
+    assert not await client.locks("db/") and not await client.member("db/c")
+    assert (await here.get("config/db/old")).json["value"] == "1", "it reads every key"
+    assert (await here.sql("select 1")).error == FORBIDDEN
+    for path in ("nodes/web/a/work", "service/method"):
+        assert (await here.post(path)).error == (404, "unknown_path")
+
+
+@pytest.mark.anyio
+@pytest.mark.full
+@pytest.mark.parametrize("grace_ms", [0, 600_000])
+@pytest.mark.parametrize("number", [0, 2], ids=["with-prefix", "unlimited"])
+async def test_no_caller_changes_another_machines_member(sockets, client, number, grace_ms):
+    here, there, name = sockets[number], sockets[1], f"web/{number}-{grace_ms}"
+    lease, fields = await there.grant(), {"grace_ms": grace_ms}
+    await there.put(f"registrations/{name}?lease={lease}", fields)
+    await there.put(f"health/{name}?lease={lease}", {"status": "passing"})
+    before = await client.member(name)
+    assert before.state == "up"
+    never = {"compare": [{"config": "web/none", "exists": True}]}
+    for answer in (
+        await here.delete(f"members/{name}"),
+        await here.put(f"members/{name}", {"state": "down"}),
+        await here.post("txn", txn({"leave": {"member": name}})),
+        await here.post("txn", never | {"else": [{"leave": {"member": name}}]}),
+        await here.post("txn", txn({"revoke": {"lease": lease}})),
+        await here.delete(f"leases/{lease}"),
+    ):
+        assert answer.error == FORBIDDEN, answer.json
+    stopped = await here.put(f"health/{name}?lease={lease}", {"status": "stopped"})
+    assert stopped.error == (409, "not_held")
+    again = await here.put(f"registrations/{name}?lease={lease}", fields | {"weight": 2})
+    assert again.error == (409, "lease_in_use")
+    assert await client.member(name) == before
+    assert (await there.delete(f"leases/{lease}")).status == 200, "its own machine may"
+
+
+@pytest.mark.anyio
+@pytest.mark.full
+async def test_a_member_that_a_program_takes_over_is_no_longer_the_sockets(sockets, client):
+    here = sockets[0]
+    lease = await here.grant()
+    await here.put(f"registrations/web/moved?lease={lease}", {"grace_ms": 600_000})
+    await here.delete(f"leases/{lease}")
+    async with client.registered("web/moved", grace_s=600, linger_s=0):
+        lease = (await client.member("web/moved")).attributes["trex.lease"]
+        assert (await here.delete(f"leases/{lease}")).error == FORBIDDEN
+
+
+@pytest.mark.anyio
+@pytest.mark.full
+async def test_the_agents_mark_leaves_room_for_a_failure_during_a_drain(sockets, client):
+    here, lease = sockets[0], await sockets[0].grant()
+    for count, status in ((57, 400), (56, 200)):
+        fields = {"grace_ms": 600_000, "attributes": dict.fromkeys(map(str, range(count)), "")}
+        assert (await here.put(f"registrations/web/full?lease={lease}", fields)).status == status
+    await client.update("web/full", state="draining")
+    assert (await here.put(f"health/web/full?lease={lease}", {"status": "failing"})).status == 200
+
+
+@pytest.mark.anyio
+@pytest.mark.full
+async def test_large_writes_wait_for_each_other_but_holders_do_not(sockets, client):
+    here = sockets[0]
+    _, slow = await here.connect()
+    head = "POST /v1/txn HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n"
+    with closing(slow):
+        slow.write(f"{head.format(writes.IN_FLIGHT_BYTES)}\r\n".encode())
+
+        async def is_refused():
+            return (await here.put("config/web/probe?wait=20ms", b"1")).error == BUSY
+
+        while not await is_refused():  # until the agent has read the slow request's head
+            pass
+        queued = asyncio.create_task(here.put("config/web/queued", b"1"))
+        lease = await here.grant()
+        assert (await here.put(f"locks/web/busy?lease={lease}")).status == 200
+        assert (await here.delete(f"leases/{lease}")).status == 200
+        assert not queued.done()
+    assert (await queued).status == 200
+    assert (await client.get("web/queued")).value == "1"
+
+
+@pytest.mark.anyio
+async def test_a_budget_serves_in_order_and_forgets_who_gave_up():
+    budget, entered, may_leave = writes.Budget(10), [], anyio.Event()
+
+    async def use(size):
+        async with budget.taking(size, SOON_S):
+            entered.append(size)
+            await may_leave.wait()
+
+    async with anyio.create_task_group() as users:
+        for size in (4, 5, 99, 1):
+            users.start_soon(use, size)
+            await anyio.wait_all_tasks_blocked()
+        assert entered == [4, 5], "the last would fit, but must not starve the large one"
+        with pytest.raises(RefusedError, match="Nothing was done"):
+            async with budget.taking(1, 0):
+                pass
+        may_leave.set()
+        await until_async(lambda: entered == [4, 5, 99, 1])
+    await use(10)
+
+
+@pytest.mark.full
+def test_large_responses_cannot_make_the_keys_take_over_64_mib(tmp_path):
+    requests = [KeyedRequest(b"%d" % number, b"", b"") for number in range(100)]
+    with closing(Receipts(tmp_path / "file", writes.ROOM)) as kept:
+        assert all(map(kept.note, requests))
+        for each in requests:
+            with suppress(sqlite3.OperationalError):
+                kept.keep(each, Receipt(200, bytes(1 << 20), 1))
+        assert not kept.note(KeyedRequest(b"new", b"", b""))
+        assert sum(file.stat().st_size for file in tmp_path.iterdir()) < 64 << 20
+
+
+# --- the setting ----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ('http_write = "127.0.0.1:8270"', "every local user could write"),
+        ('http_write = "unix:"', "is not a Unix socket"),
+        ('http_write = "unix:a"\nhttp = "unix:a"', "Omit `http`"),
+    ],
+)
+def test_only_its_own_unix_socket_will_do(tmp_path, text, why):
+    (tmp_path / "a.toml").write_text(text)
+    assert why in Ran("agent", "check", str(tmp_path)).err
+
+
+def test_the_proxy_agent_takes_no_writes(tmp_path, monkeypatch):
+    (tmp_path / "a.toml").write_text('http_write = "unix:a"')
+    monkeypatch.setenv(for_proxies.VARIABLE, "1")
+    assert "http_write: the proxy agent may only" in Ran("agent", "check", str(tmp_path)).err
+
+
+# --- a real agent ---------------------------------------------------------------------------------
+
+
+def start(machine, path):
+    """Start the agent with a certificate as in the fleet guide, and return a caller."""
+    issue = "cert", "issue", "web", "--role", "writer", "--follow", "--prefix", "web/"
+    assert Ran(*issue, "--out", machine.folder / "web").code == 0
+    machine.write("api", f'http_write = "unix:{path}"')
+    machine.start("--credentials", machine.folder / "web")
+    caller = Caller(path)
+    machine.until(lambda: asyncio.run(caller.get("members")).status == 200)
+    return caller
+
+
+@pytest.mark.full
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+@pytest.mark.parametrize("mode", [0o777, 0o2777])
+def test_only_a_setgid_directory_opens_the_socket_and_only_to_its_group(machine, run_dir, mode):
+    folder, group = run_dir.with_name("api"), 4711
+    folder.mkdir()
+    os.chown(folder, -1, group)
+    folder.chmod(mode)
+    run_dir.parent.chmod(0o755)
+    start(machine, folder / "s")
+
+    def connects(groups):
+        curl = shutil.which("curl"), "-qfs", "--unix-socket", folder / "s", "http://localhost/livez"
+        return subprocess.run(curl, user=65534, group=65534, extra_groups=groups).returncode == 0
+
+    assert not connects([])
+    assert connects([group]) == bool(mode & stat.S_ISGID)
+
+
+@pytest.mark.full
+def test_holders_waiters_and_idempotency_keys_survive_a_reload_and_a_crash(
+    machine, run_dir, trex_client
+):
+    machine.member("own", id="web/own")
+    caller, run = start(machine, run_dir.with_name("a b")), asyncio.run
+    machine.wait(own="up")
+    assert run(caller.delete(f"leases/{trex_client.member('web/own').lease}")).error == FORBIDDEN
+    status, body = request(machine.port, "/v1/config/web/a", "PUT")
+    assert status == 403 and f"unix:{caller.address}" in body.decode()
+
+    first, second, third = (run(caller.grant()) for _ in range(3))
+    token = run(caller.put(f"locks/web/job?lease={first}")).json["token"]
+    written = run(caller.put("config/web/a", b"1", idempotency_key="once")).json
+    with ThreadPoolExecutor() as pool:
+        blocked = pool.submit(run, caller.put(f"locks/web/job?lease={second}&block=true"))
+        machine.until(lambda: len(trex_client.locks("web/job")) == 2)
+        assert run(caller.put(f"locks/web/job?lease={third}")).status == 423
+        inode = caller.address.stat().st_ino
+        machine.do("reload")
+        assert blocked.exception(SOON_S), "the waiter is disconnected"
+    assert caller.address.stat().st_ino == inode
+    for is_crash in (False, True):
+        if is_crash:
+            machine.process.kill()
+            machine.process.wait()
+            machine.start("--credentials", machine.folder / "web")
+        assert run(caller.put(f"locks/web/job?lease={first}")).json["token"] == token
+        assert run(caller.put("config/web/a", b"1", idempotency_key="once")).json == written
+    assert run(caller.delete(f"leases/{first}")).status == 200
+    assert run(caller.put(f"locks/web/job?lease={second}&block=true")).json["token"] > token
+
+
+@pytest.mark.full
+@needs_node
+def test_the_last_releases_javascript_works_with_the_agent_and_that_releases_voters(
+    tmp_path, run_dir
+):
+    module = check_out(VERSIONS["0.14.0"], tmp_path / "old") / "examples/http/trex.mjs"
+    program = f"""
+        import {{ setTimeout as sleep }} from "node:timers/promises";
+        import {{ Listener }} from "{module.as_uri()}";
+        const trex = new Listener(process.argv.slice(1));
+    """
+    path = run_dir.with_name("s")
+    (tmp_path / "agent.toml").write_text(f'http_write = "unix:{path}"')
+    with open_site(1, has_old_voters=True) as site:
+        client, admin = site.client, site.cluster.credentials()
+        command = TREX, "agent", "run", tmp_path / "agent.toml", "--credentials", admin
+        site.run("agent", *command, TREX_AGENT_RUN_DIR=str(run_dir))
+        until(path.exists)
+        node = site.run(
+            "node", NODE, "--input-type=module", "-e", program + EVERYTHING, f"unix:{path}"
+        )
+        node.wait_for_line(r"holds \d+", SOON_S)
+        (held,) = client.locks("job")
+        lease = asyncio.run(Caller(path).get(f"leases/{held.lease}")).json
+        assert 0 < lease["remaining_ms"] <= lease["ttl_ms"] == 60_000
+        client.put("go/release", "")
+        node.wait_for_line("leads", SOON_S)
+        client.revoke(next(iter(client.elections("lead"))).lease)
+        node.wait_for_line("picked me:80", SOON_S)
+        until(lambda: client.member("web/1").state == "down")
+        client.put("go/stop", "")
+        assert node.wait(SOON_S) == 0, node.output
+        assert client.member("web/1") is None
