@@ -62,7 +62,8 @@ Force = Annotated[
     typer.Option(
         "--force",
         help="Also remove keys in which --prefix matches only part of a name, such as app-dev/a "
-        "for the prefix app. Allow `apply --prune` without --prefix.",
+        "for the prefix app. Allow `apply --prune` without --prefix, and let `apply` change the "
+        "tokens_per_weight of a ring that has members.",
     ),
 ]
 
@@ -450,6 +451,12 @@ def config_import(
         ),
     ] = False,
     dry_run: DryRun = False,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force", help="Let FILE change the tokens_per_weight of a ring that has members."
+        ),
+    ] = False,
     from_etcd: etcd_options.FromEtcd = None,
     overwrite: etcd_options.Overwrite = False,
     prune: etcd_options.Prune = False,
@@ -484,10 +491,12 @@ def config_import(
                 "--overwrite, --prune, --keep-others, --allow-lower-revisions and --users are only "
                 "for --from-etcd",
             )
-        _import_file(call, file, format_, skip_binary=skip_binary, dry_run=dry_run)
+        _import_file(call, file, format_, skip_binary=skip_binary, dry_run=dry_run, force=force)
         return
     if file is not None or skip_binary:
         end(USAGE, "--from-etcd copies all keys of etcd. Leave out FILE and --skip-binary")
+    if force:
+        end(USAGE, "--force is only for a FILE. Leave it out with --from-etcd")
     if prune and keep_others:
         end(USAGE, "Give --prune or --keep-others, not both")
     if TYPE_CHECKING:
@@ -510,7 +519,9 @@ def config_import(
     move.move(call, access, permits, dry_run=dry_run)
 
 
-def _import_file(call: Call, file: Path, format_: str, *, skip_binary: bool, dry_run: bool) -> None:
+def _import_file(
+    call: Call, file: Path, format_: str, *, skip_binary: bool, dry_run: bool, force: bool
+) -> None:
     _check_format(format_, consul_etcd.FORMATS)
     with refusals(USAGE if dry_run else REFUSED):
         name, text = formats.read_text(file)
@@ -530,7 +541,7 @@ def _import_file(call: Call, file: Path, format_: str, *, skip_binary: bool, dry
                 f"{formats.listed(exported.unnamed)}. --skip-binary leaves them out"
             )
             values = formats.unique([*values.items(), *exported.by_hex.items()])
-        carry_out(call, values, None, dry_run=dry_run)
+        carry_out(call, values, None, dry_run=dry_run, force=force)
 
 
 def _check_format(given: str, known: tuple[str, ...]) -> None:
