@@ -41,7 +41,7 @@ TABLES: Final = _names("""
 """The tables and views of the store, and the views that describe the catalog."""
 
 TABLE_FUNCTIONS: Final = _names("""
-    config_at diff in_utc known_slot member_health_at members_at ring_members_at
+    config_at diff in_utc known_slot member_health_at members_at members_down_at ring_members_at
 
     generate_series json_each json_tree range repeat repeat_row summary unnest
 

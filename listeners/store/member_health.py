@@ -151,3 +151,19 @@ def member_events(writer: str) -> str:
     WHERE coalesce({new.field("node")}, {old.field("node")}) IS NULL AND CASE
         WHEN {old.field("state")} = {new.field("state")}
         THEN {old.why()} IS DISTINCT FROM {new.why()} ELSE true END"""  # noqa: S608
+
+
+# The argument is used once, where no column of ours is in scope: see ``slot_times``.
+MEMBERS_DOWN_AT: Final = """CREATE OR REPLACE MACRO main.members_down_at(down_time) AS TABLE
+    WITH down_asked(text) AS MATERIALIZED (SELECT CAST(down_time AS VARCHAR)),
+    down_moment AS MATERIALIZED (
+        SELECT main.slot_at((FROM down_asked)) AS slot, utc FROM internal.in_utc((FROM down_asked))
+    )
+    FROM main.member_health_at((SELECT slot FROM down_moment)) WHERE state <> 'up'
+    UNION ALL SELECT ring, id, event, why, time, error FROM main.member_events
+    WHERE slot <= (SELECT slot FROM down_moment)
+        AND time >= (SELECT utc - INTERVAL 1 HOUR FROM down_moment)
+    QUALIFY event = 'left' AND slot = max(slot) OVER (PARTITION BY id)
+    ORDER BY ring, id"""
+"""The statement that makes ``members_down_at``. A member whose machine dies is soon removed, so the
+result also has the members that left in the hour before."""

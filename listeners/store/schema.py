@@ -65,7 +65,12 @@ from trex_paxos.core.metadata.rings.ring import Range, RingSettings
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.sessions import encode_session
 from trex_paxos.core.wire.messages import Kind, Seat, Value
-from trex_paxos.listeners.store.member_health import IS_PREFIX, member_events, member_health
+from trex_paxos.listeners.store.member_health import (
+    IS_PREFIX,
+    MEMBERS_DOWN_AT,
+    member_events,
+    member_health,
+)
 from trex_paxos.listeners.store.partition_views import PARTITION_VIEWS
 from trex_paxos.listeners.store.slot_times import SLOT_TIMES
 
@@ -451,6 +456,7 @@ MACROS: Final = (
         "SELECT 'default' AS ring, * FROM main.members_at(health_slot)",
     ),
     member_events(writer="NULL::VARCHAR"),
+    MEMBERS_DOWN_AT,
 )
 """Macros and views that are recreated whenever a store is opened. They hold no data, and older
 files get them this way."""

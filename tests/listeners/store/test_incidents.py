@@ -208,6 +208,43 @@ def test_times_health_and_events_are_those_of_the_model(tmp_path, seed):
                     assert run(store, sql).rows == ((wanted,),)
 
 
+@pytest.mark.full
+def test_members_down_at_lists_who_was_down_or_had_left_within_the_hour(tmp_path):
+    story, minute_ms = Story(), 60_000
+    slots = [*story.begin(), story.after(0, LeaseGrant(1000))]
+    lease = story.slot
+    for minutes, command in (
+        *((0, MemberJoin(name)) for name in ("up", "old", "back", "later")),
+        (0, MemberJoin("dead", lease=lease)),
+        (0, MemberJoin("drained", state="draining")),
+        (1, MemberLeave("old")),  # 12:01
+        (1, LeaseExpire(lease)),
+        (1, MemberLeave("back")),
+        (1, MemberJoin("back")),  # 12:04
+        (60, MemberLeave("later")),
+        (0, MemberJoin("dead")),
+    ):
+        slots.append(story.after(minutes * minute_ms, command))
+    dead = ("default", "dead", "left", "lease expired", time_of(NOON_MS + 2 * minute_ms), None)
+    drained = ("default", "drained", "draining", "drained", None, None)
+    with opened(tmp_path) as store:
+        store.write(story.batch(slots))
+        for time in ("'2027-01-03 13:02'", "'2027-01-03 14:01:30+01'"):
+            assert run(store, f"FROM members_down_at({time})").rows == (dead, drained)
+        ask = partial(run, store, "SELECT id FROM members_down_at(?)")
+        assert ask(params=["2027-01-03 12:03"]).rows == (
+            ("back",),
+            ("dead",),
+            ("drained",),
+            ("old",),
+        )
+        assert ask(params=[time_of(story.now_ms)]).rows == (("drained",), ("later",))
+        column = "SELECT (SELECT count(*) FROM members_down_at(time)) FROM commits WHERE slot = ?"
+        assert run(store, column, params=[story.slot]).rows == ((2,),)
+        assert "before the history" in refusal(store, "FROM members_down_at('2027-01-03')")
+        assert "CST is ambiguous" in refusal(store, "FROM members_down_at('2027-01-03 7:00 CST')")
+
+
 def test_a_gap_without_a_bridge_has_no_events_and_rings_change_within_it(tmp_path):
     story = Story()
     with opened(tmp_path) as store:
@@ -246,6 +283,7 @@ def test_a_store_of_a_lower_level_has_them_too(tmp_path, level):
         assert events == (("default", "joined", "set down", writer),)
         health = run(store, "FROM member_health_at(slot_at('2030-01-01'))").rows
         assert list(health) == story.health_at(story.slot)
+        assert run(store, "FROM members_down_at('2030-01-01')").rows == health
 
 
 @pytest.fixture(scope="module")

@@ -18,6 +18,7 @@ COLUMNS = "SELECT table_name, column_name FROM information_schema.columns"
 FUNCTIONS = {
     "members_at": "1",
     "member_health_at": "1",
+    "members_down_at": "now()",
     "config_at": "1",
     "ring_members_at": "1",
     "diff": "1, 2",

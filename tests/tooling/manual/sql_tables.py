@@ -221,6 +221,14 @@ PAST = {
     "member_health_at(slot)": Table(
         "returns each member's health at an earlier slot.", {}, like="member_health"
     ),
+    "members_down_at(time)": Table(
+        "returns the members that were not `up` at a [time](#from-a-time-to-a-slot). It also "
+        "returns those that had left in the hour before and had not returned, because a member "
+        "whose machine dies is soon removed. Their `state` is `left`, `since` is when they left, "
+        "and `why` is as in [`member_events`](#member_events).",
+        {},
+        like="member_health",
+    ),
     "config_at(slot)": Table("returns the keys at an earlier slot.", {}, like="config"),
     "ring_members_at(slot)": Table(
         "returns each ring's members at an earlier slot.", {}, like="ring_members"

@@ -85,8 +85,9 @@ def sql(
     Tables: members, member_health, member_events, ring, config, leases, leased, locks, elections,
     voters, commits, history, ballots, listener; for all rings: rings, ring_members, ring_ranges,
     ring_shares. The state at an earlier slot: members_at(slot), member_health_at(slot),
-    config_at(slot), ring_members_at(slot), diff(a, b); the slot of a time: slot_at(time). For nodes
-    of a data store: ring_nodes, ring_health, ring_zone_loss, ring_plans. For workers: partitions.
+    config_at(slot), ring_members_at(slot), diff(a, b); the slot of a time: slot_at(time); who was
+    down, and why: members_down_at(time). For nodes of a data store: ring_nodes, ring_health,
+    ring_zone_loss, ring_plans. For workers: partitions.
     """
     if (query is None) == (save is None):
         end(USAGE, "pass either one SELECT, or --save FILE")
