@@ -7,18 +7,16 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from contextlib import closing
 from pathlib import Path
 
 import httpx
 import pytest
 
 import trex_paxos
+from tests.e2e.docs.walks import follow_the_tutorial
 from tests.e2e.terminal import Terminal
-from tests.helpers.readme import blocks, follow_the_ring
 from tests.helpers.waiting import until
 from trex_paxos.add_ons import FEATURES
-from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.local import LocalCluster
 
@@ -183,13 +181,11 @@ def test_the_demo(source, started):
 
 
 @pytest.mark.usefixtures("started")
-def test_the_examples_of_the_readme(source):
-    (folder := source / "readme").mkdir()
-    (folder / ".venv").symlink_to(BIN.parent)
-    with closing(PortBlock()) as free:
-        routed = follow_the_ring(folder, first_port=free.ports[0])
-    answer = "\n".join(map(str.rstrip, (folder / "answer").read_text().splitlines()))
-    assert [routed, answer] == blocks("text")
+@pytest.mark.full
+def test_the_tutorial(source):
+    """The README is not run, because `trex dev` serves etcd's API."""
+    (folder := source / "tutorial").mkdir()
+    follow_the_tutorial(folder)
 
 
 def test_a_cluster_with_its_users_and_tools(source, started, monkeypatch):

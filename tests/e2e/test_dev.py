@@ -65,9 +65,10 @@ def dev(place, tmp_path, etcd_port):
 
 
 def ready(child):
-    """The lines that it has printed to be typed."""
+    """The lines that it has printed to be typed, but for the last, which needs a terminal."""
     child.wait_for_line("Ctrl-C stops", SOON_S)
-    lines = re.findall(r"^  (.*)", child.output, re.MULTILINE)
+    *lines, dashboard = re.findall(r"^  (.*)", child.output.split("Ctrl-C")[0], re.MULTILINE)
+    assert dashboard.endswith("trex-dash")
     return [line for line in lines if ETCDCTL or not line.startswith("etcdctl")]
 
 

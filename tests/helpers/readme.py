@@ -48,10 +48,10 @@ def run_block(block: str, cwd: Path, **environment: str) -> str:
     return output
 
 
-def follow_the_ring(cwd: Path, readme: Path = README, first_port: int = 8001) -> str:
-    """Type the README's example in its two terminals, and return what the program has printed. The
-    example's servers get the ports from ``first_port`` on. If the README goes on to a query, its
-    result is left in the file ``answer``. The file ``terminal`` gets all other output."""
+def follow_the_ring(cwd: Path, readme: Path, first_port: int) -> str:
+    """Type the example of a ``readme`` up to 0.14.0 in its two terminals, and return what the
+    program has printed. The example's servers get the ports from ``first_port`` on. If the README
+    goes on to a query, its result is left in the file ``answer``."""
     start, program, change, *outage, stop = blocks("sh", readme)[2:]
     (cwd / program.split()[-1]).write_text(blocks("python", readme)[0])
     start = start.replace("800$id", f"$(({first_port - 1} + id))")
@@ -70,5 +70,5 @@ def follow_the_ring(cwd: Path, readme: Path = README, first_port: int = 8001) ->
         kill, query = outage
         listens = 'until .venv/bin/trex sql "SELECT 1" >/dev/null 2>&1; do sleep 0.05; done'
         typed += (listens, kill, f"{query} >answer")
-    (cwd / "terminal").write_text(run_block("\n".join((*typed, stop)), cwd, TREX_DEADLINE="60"))
+    run_block("\n".join((*typed, stop)), cwd, TREX_DEADLINE="60")
     return (cwd / "said").read_text().strip()

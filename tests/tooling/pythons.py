@@ -2,7 +2,7 @@
 
 ============  ===================================================================================
 ``programs``  start the four programs on the image's Python, with only the image's libraries
-``readme``    the README's two commands in a fresh clone, with the newest libraries
+``readme``    the whole README in a fresh clone, with the newest libraries
 ============  ===================================================================================
 """
 
@@ -15,6 +15,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from tests.e2e.docs.walks import follow_the_readme
 from tests.helpers.readme import shell_blocks
 from tests.tooling.versions import PROJECT
 
@@ -44,12 +45,19 @@ def start_programs(folder: Path) -> None:
 
 
 def run_readme(folder: Path) -> None:
-    """Run the README's two commands in a clone of the last commit."""
+    """Run the README in a clone of the last commit. Its examples come before its tests, which
+    install more libraries."""
     subprocess.run(["git", "clone", "--quiet", ROOT, folder], check=True)
-    for block in shell_blocks()[:2]:
-        began_s = time.monotonic()
-        subprocess.run(["bash", "-c", block], cwd=folder, check=True)
-        print(f"-- passed in {time.monotonic() - began_s:.0f} s: {block}", flush=True)
+    demo, tests = shell_blocks()[:2]
+    run_timed(demo, folder)
+    follow_the_readme(folder)
+    run_timed(tests, folder)
+
+
+def run_timed(block: str, folder: Path) -> None:
+    began_s = time.monotonic()
+    subprocess.run(["bash", "-c", block], cwd=folder, check=True)
+    print(f"-- passed in {time.monotonic() - began_s:.0f} s: {block}", flush=True)
 
 
 def main(arguments: list[str]) -> int:

@@ -1,6 +1,7 @@
 """The code blocks of the README, and of api.md, ring.md and laptops.md, work as described.
 
 The two set-up commands: see tests/tooling/test_house.py, and `.ci/run`, which runs them.
+`just test-readme` runs the whole README in a fresh clone.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections import Counter
 from contextlib import closing
 from pathlib import Path
@@ -18,6 +20,7 @@ import pytest
 
 import trex_paxos
 from tests.core.metadata.members.test_routing import member
+from tests.e2e.docs.walks import follow_the_readme
 from tests.e2e.harness import LocalCluster
 from tests.helpers.readme import (
     ACCOUNTS,
@@ -25,12 +28,12 @@ from tests.helpers.readme import (
     LAPTOPS,
     README,
     blocks,
-    follow_the_ring,
     run_block,
     shell_blocks,
 )
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.listeners import Ring
+from trex_paxos.voters.server.admin.feature_levels import NEW_TOKENS
 
 VENV = Path(sys.executable).parent.parent
 ROOT = Path(__file__).parents[3]
@@ -39,7 +42,7 @@ PROGRAMS = [*blocks("python", API), *blocks("python", RING)]
 
 
 def test_no_block_is_left_out():
-    assert len(shell_blocks()) == 8
+    assert len(shell_blocks()) == 6
     assert blocks("console") == blocks("sql") == []
     assert len(blocks("python")) == 1
 
@@ -64,14 +67,14 @@ def test_the_service_and_etcds_api(tmp_path):
     assert [line.rstrip() for line in (tmp_path / "said").read_text().splitlines()] == shown
 
 
-def test_a_cluster_of_your_own_and_a_program_that_follows_it(tmp_path):
-    (tmp_path / ".venv").symlink_to(VENV)
-    with closing(PortBlock()) as free:
-        routed = follow_the_ring(tmp_path, first_port=free.ports[0])
-    answer = "\n".join(map(str.rstrip, (tmp_path / "answer").read_text().splitlines()))
-    assert [routed, answer] == blocks("text")
-    terminal = (tmp_path / "terminal").read_text()
-    assert not re.search(r"voter\.\w+|listener\.\w+|client\.\w+|Serving HTTP", terminal), terminal
+def test_a_cluster_of_your_own_and_a_program_that_follows_it():
+    with tempfile.TemporaryDirectory(prefix="trex-test-") as clone:  # sockets need a short path
+        Path(clone, ".venv").symlink_to(VENV)
+        follow_the_readme(Path(clone))
+
+
+def test_the_readme_is_short():
+    assert len(README.read_text().split()) <= 900
 
 
 def test_git_and_the_linters_ignore_the_program_that_the_reader_saves():
@@ -97,9 +100,7 @@ def percent_of_three_servers(tokens):
 
 
 def test_the_first_rings_are_even_and_the_shares_are_as_shown():
-    for page in ("README.md", "docs/tutorial.md"):
-        (tokens,) = re.findall(r"ring/tokens_per_weight (\d+)", (ROOT / page).read_text())
-        assert percent_of_three_servers(int(tokens)) == pytest.approx([33] * 3, abs=3)
+    assert percent_of_three_servers(NEW_TOKENS) == pytest.approx([33] * 3, abs=3)
     for tokens in (8, 64, 384):
         shares = ", ".join(map(str, percent_of_three_servers(tokens)))
         assert f"| {tokens} | {shares} % |" in RING.read_text()

@@ -304,16 +304,19 @@ def _showing_warnings(service: DevService | None) -> Iterator[None]:
         LOG.disabled = True  # processes that are stopping complain about each other
 
 
+def _as_typed(program: str) -> str:
+    """The name of ``program``, or its path if it is not on the PATH."""
+    beside = shutil.which(program, path=Path(sys.executable).parent)
+    return shlex.quote(program if shutil.which(program) else beside or program)
+
+
 def _greeting(cluster: DevCluster, service: DevService | None, *, is_kept: bool) -> str:
     count = len(cluster.voter_ids)
     what = f"{count} voter{'s' if count > 1 else ''}" + (f" of {service.name}" if service else "")
     export = f"export TREX_CONFIG={shlex.quote(str(cluster.config_path))}"
     if os.environ.get("TREX_CREDENTIALS"):  # those credentials are for another cluster
         export += f" TREX_CREDENTIALS={shlex.quote(str(cluster.credentials()))}"
-    beside = (
-        None if shutil.which("trex") else shutil.which("trex", path=Path(sys.executable).parent)
-    )
-    trex = shlex.quote(beside or "trex")
+    trex = _as_typed("trex")
     path, body = service.sample_post() if service else ("config/colour?read=linearizable", "")
     sql = "key, value FROM config" if service is None else "slot, kind, key FROM commits"
     commands = (
@@ -321,6 +324,7 @@ def _greeting(cluster: DevCluster, service: DevService | None, *, is_kept: bool)
         f"{trex} sql --read linearizable 'SELECT {sql}'",
         f"curl -sS --noproxy '*' -w '\\n' 'http://{cluster.http}/v1/{path}'{body}",
         f"etcdctl --endpoints {cluster.etcd} {'get colour' if service is None else 'member list'}",
+        _as_typed("trex-dash"),
     )
     end = f"The data stays in {cluster.directory}." if is_kept else "All its data is then deleted."
     return "\n".join(
