@@ -371,6 +371,7 @@ async def measure(limit: str, *, has_listener: bool, prints_steps: bool) -> bool
         timing = read_cluster(cluster.config_path)[0].timing
         cluster.start_voters()
         async with connect(cluster.config_path, deadline_s=DEADLINE_S) as client:
+            await client.delete("ring/tokens_per_weight")  # the most members need 8 tokens each
             await client.grant(LONG_MS)
             first = await client.driver.find_leader()
             with step("fill"):

@@ -61,7 +61,6 @@ class Voters:
         os.environ["TREX_CONFIG"] = str(Path("cluster/cluster.toml").resolve())
         os.environ["TREX_DEADLINE"] = "60"
         self.start()
-        run("trex config put ring/tokens_per_weight 64")
 
     def start(self) -> None:
         """Start all voters, and wait until they serve."""

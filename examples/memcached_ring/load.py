@@ -96,7 +96,6 @@ async def main(here: LocalCluster) -> None:
             up = {name for name, each in listener.state.members.items() if each.state == "up"}
             return up == {server.name for server in servers}
 
-        await client.put("ring/tokens_per_weight", "64")  # for even shares
         await listener.wait_ready(WAIT_S)
         first, second = Server(here, "cache-1"), Server(here, "cache-2")
         with anyio.fail_after(WAIT_S):

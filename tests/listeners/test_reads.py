@@ -26,7 +26,7 @@ from trex_paxos.listeners import (
 from trex_paxos.listeners.sql.unix_socket import Request, query_socket_async
 
 DEADLINE_S = 60
-VALUE = "SELECT value FROM config"
+VALUE = "SELECT value FROM config WHERE key = 'key'"
 
 
 async def refused(listener: Listener, why: str) -> str:

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from tests.e2e.harness import LocalCluster, all_config, config_of, put, stored_rows
+from tests.e2e.harness import LocalCluster, config_of, put, stored_rows, written_config
 from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown
 from trex_paxos.listeners import open_listener
@@ -64,13 +64,13 @@ async def test_full_disks_refuse_writes_in_words_and_go_on_when_there_is_room(sm
             assert "disk" in str(refused), refused
             statuses = await driver.statuses()
             assert all(status.free_bytes < MARK_BYTES for status in statuses.values())
-            assert (await all_config(driver)).keys() == acknowledged.keys()  # reads go on
+            assert (await written_config(driver)).keys() == acknowledged.keys()  # reads go on
 
             filler.unlink()
             acknowledged["after"] = await put(driver, "after", "room again")
             for key, error in unknown.items():
                 acknowledged[key] = (await driver.resolve(error, 30)).slot
-            found = await all_config(driver)
+            found = await written_config(driver)
             assert {key: slot for key, (_, slot) in found.items()} == acknowledged
         assert all(cluster.voter(voter).running for voter in cluster.voter_ids)
 
@@ -111,10 +111,10 @@ async def test_a_listener_starts_on_a_full_disk_and_serves_from_memory(
             filler = fill(small_disk, 0)
             async with opened() as listener:
                 await listener.wait_applied(slot, 90)
-                assert len(listener.state.config) == 101
+                assert len(listener.state.config) == 102  # with the ring's setting
                 assert listener.counters["resets"] == 1
                 filler.unlink()
                 count = await listener.sql(
                     "SELECT count(*) FROM config", at_least=slot, deadline_s=60
                 )
-                assert list(map(tuple, count.rows)) == [(101,)]
+                assert list(map(tuple, count.rows)) == [(102,)]

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from tests.e2e.harness import LocalCluster, all_config, config_of, put
+from tests.e2e.harness import LocalCluster, config_of, put, written_config
 from trex_paxos.client.driver.driver import open_driver
 from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown
 
@@ -38,5 +38,5 @@ async def test_writes_go_on_without_two_of_five_and_wait_for_a_third(tmp_path):
             if isinstance(first.value, OutcomeUnknown):  # proposed before the leader stepped down
                 acknowledged["two"] = (await driver.resolve(first.value, 30)).slot
             acknowledged["back"] = await put(driver, "back", "3 voters")
-            found = await all_config(driver)
+            found = await written_config(driver)
     assert {key: slot for key, (_, slot) in found.items()} == acknowledged

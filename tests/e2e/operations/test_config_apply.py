@@ -49,7 +49,7 @@ def test_an_interrupted_apply_is_completed_by_the_same_command(tmp_path, monkeyp
         assert WRITTEN <= len(slots) < KEYS
 
         assert len(apply().rows) <= KEYS - len(slots)
-        entries = Ran("list", "--json", app=config_app).rows
+        entries = Ran("list", "bulk/", "--json", app=config_app).rows
         gone = Ran("delete", "--prefix", "bulk/0", "--force", "--json", app=config_app).rows
     assert {entry["key"]: entry["value"] for entry in entries} == wanted
     found = {entry["key"]: entry["slot"] for entry in entries}

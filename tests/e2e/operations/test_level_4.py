@@ -58,7 +58,7 @@ async def test_values_of_1_5_mib_reach_every_replica_and_file(tmp_path):
             slots = await write_all(client)
             await start(cluster, "voter-3", None)
             await stop(cluster, "voter-1")  # so voter 3 must catch up
-            assert [each.raw for each in await client.list()] == [b"red", LARGE, b"binary"]
+            assert [each.raw for each in await client.list()] == [b"red", LARGE, b"64", b"binary"]
             await client.rings.create("cache", prefix="cache/")
             await client.join("cache/1")
             slot = (await client.grant(3_600_000)).slot

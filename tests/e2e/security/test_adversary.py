@@ -512,5 +512,5 @@ async def test_two_voters_tips_that_contradict_stop_a_listener_and_the_evidence_
             rows = await anyio.to_thread.run_sync(
                 sql, cluster, "watch", "SELECT key FROM config ORDER BY slot", slot
             )
-            assert [key for (key,) in rows] == ["before", "after"]
+            assert [key for (key,) in rows] == ["ring/tokens_per_weight", "before", "after"]
             assert cluster.children["watch"].terminate() == 0

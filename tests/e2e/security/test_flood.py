@@ -137,7 +137,7 @@ async def test_real_processes_take_nothing_of_a_flood_and_go_on_committing(tmp_p
             last = await put(driver, "last", "yes")
             fixed = await all_config(driver)
             assert missing(ledger, fixed) == {}
-            assert len(fixed) <= len(ledger.acknowledged) + 1 + WRITERS, "some on their way"
+            assert len(fixed) <= len(ledger.acknowledged) + 2 + WRITERS, "some on their way"
             answer = await query_socket_async(
                 cluster.directory / "one" / "sql.sock",
                 "SELECT key, value, slot FROM config",

@@ -78,7 +78,7 @@ def test_javascript_follows_the_ring_through_restarts_of_everybody(tmp_path):
                 client.leave("m0")
                 last = node.wait_for_line(r'"left":\["m0"\]|"reset".*"members":19', DEADLINE_S)
                 node.kill()
-                client.put("ring/tokens_per_weight", "64")
+                client.put("ring/tokens_per_weight", "8")
                 owner, stand_in, _ = client.owner("a key").replicas
                 client.update(stand_in, address="host:1")
                 client.update(owner, state="down")

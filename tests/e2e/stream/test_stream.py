@@ -92,7 +92,7 @@ async def test_when_every_voter_is_gone_a_new_listener_still_learns_all_from_ano
         ask = "SELECT key, value FROM config ORDER BY key"
         new = cluster.directory / "new" / "sql.sock"
         found = query_socket(new, ask, deadline_ms=60_000, at_least_slot=slot).rows
-        assert dict(found) == written
+        assert dict(found) == written | {"ring/tokens_per_weight": "64"}
         chains = "SELECT slot, chain FROM commits ORDER BY slot"
         there = query_socket(new, chains, deadline_ms=60_000).rows
         assert there == query_socket(old, chains, deadline_ms=60_000).rows

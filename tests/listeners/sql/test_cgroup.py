@@ -76,4 +76,7 @@ def test_a_query_that_would_get_the_listener_killed_fails(limit_mib, warns, tmp_
                 ask(f"SELECT len(range({length}))")
         with connect_blocking(cluster.config_path, deadline_s=DEADLINE_S) as client:
             client.put("colour", "green")
-        assert ask("SELECT key FROM config") == (("colour",),)
+        assert ask("SELECT key FROM config ORDER BY key") == (
+            ("colour",),
+            ("ring/tokens_per_weight",),
+        )
