@@ -18,7 +18,6 @@ from starlette.responses import Response
 
 from trex_paxos.client.holding import decisions
 from trex_paxos.client.holding.health import STOPPED, Health, cause_before_pass
-from trex_paxos.client.holding.options import SECONDS_MAX
 from trex_paxos.client.marked import check_room
 from trex_paxos.core.addresses import host_and_port
 from trex_paxos.core.metadata import commands as limits
@@ -36,6 +35,7 @@ from trex_paxos.listeners.writes.holders import Holders, fields_in, lease_in_use
 from trex_paxos.listeners.writes.orders import Order, check_name
 from trex_paxos.listeners.writes.parameters import LeaseWrite
 from trex_paxos.runtime.http.errors import JSON, RefusedError
+from trex_paxos.runtime.output.durations import SECONDS_MAX
 
 ERROR_LENGTH_MAX: Final = 200
 """A longer error is cut, because rejecting the report would leave a failing member up."""

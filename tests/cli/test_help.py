@@ -83,7 +83,7 @@ def test_the_usage_shows_what_may_be_left_out_or_repeated(usage):
 def test_a_flag_has_no_value_and_an_option_names_its_kind():
     text = help_of("trex config get")
     assert re.search(r"^  --json  +Print", text, re.MULTILINE)
-    assert "  --deadline NUMBER  " in text and "  --config PATH  " in text
+    assert "  --deadline TIME  " in text and "  --config PATH  " in text
 
 
 def test_the_commands_for_plans_and_stores_have_their_own_heading():

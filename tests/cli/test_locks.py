@@ -460,3 +460,15 @@ trex()
 def test_a_command_runs_when_warnings_are_errors():
     ran = run(sys.executable, "-W", "error", "-c", WARNS_AT_A_FORK, "lock", "l", "--", "echo", "hi")
     assert (ran.returncode, ran.stdout, ran.stderr) == (0, "hi\n", "")
+
+
+@pytest.mark.full
+def test_permits_are_shared_with_a_semaphore_in_python(client):
+    def code(permits):
+        command = *TREX, "lock", "pool", "--permits", permits, "--deadline", "0s", "--", "true"
+        return subprocess.run(command, timeout=SOON_S).returncode
+
+    with client.semaphore("pool", 2):
+        assert (code("2"), code("1")) == (0, 1)
+        with client.semaphore("pool", 2):
+            assert code("2") == 4

@@ -29,12 +29,12 @@ from trex_paxos.agent.settings import (
     Settings,
     TopTable,
 )
-from trex_paxos.client.holding.options import seconds_in
 from trex_paxos.client.holding.probes import parse_url
 from trex_paxos.core.addresses import is_loopback, split_port
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.request_errors import Rejected
 from trex_paxos.core.stream.roster import NAME_BYTES_MAX
+from trex_paxos.runtime.output.durations import seconds_in
 from trex_paxos.runtime.system.files import how_to_read, read_regular, text_of
 from trex_paxos.runtime.system.paths import is_dir
 

@@ -7,12 +7,11 @@ from __future__ import annotations
 from typing import Any
 
 from trex_paxos.cli.common import USAGE, end
+from trex_paxos.runtime.output.durations import seconds_in
 
 
 def seconds(text: str, option: str) -> float:
     """The time that ``option`` gives, such as 2m. Any other text is a usage error."""
-    from trex_paxos.client.holding.options import seconds_in
-
     try:
         return seconds_in(text)
     except ValueError as error:

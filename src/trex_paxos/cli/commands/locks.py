@@ -95,6 +95,15 @@ def lock(
     ttl: Ttl = 10.0,
     kill_after: KillAfter = None,
     leave_background: LeaveBackground = False,
+    # No variable: COMMAND would inherit it, and turn the locks that it takes into semaphores.
+    permits: Annotated[
+        int,
+        typer.Option(
+            "--permits",
+            min=1,
+            help="How many commands may hold NAME at a time. All must pass the same number.",
+        ),
+    ] = 1,
 ) -> None:
     """Run a command while holding a distributed lock. Clients get the lock in request order.
 
@@ -106,7 +115,7 @@ def lock(
     terminated, and 4 if COMMAND was not started because the lock was not free in time or too few
     voters responded.
     """
-    _run(call, "lock", name, None, command, deadline, ttl, kill_after, leave_background)
+    _run(call, "lock", name, None, command, deadline, ttl, kill_after, leave_background, permits)
 
 
 @app.command(cls=RunsCommand)
@@ -171,6 +180,7 @@ def _run(
     ttl: float,
     kill_after: float | None,
     leave_background: bool,
+    permits: int = 1,
 ) -> None:
     """Run ``command`` while holding the lock or election (``kind``) ``name``, and exit with its
     exit code. ``value`` is shown to others; None describes this process. The other parameters are
@@ -191,6 +201,7 @@ def _run(
             kind,
             name,
             value=holder_text(client, pid) if value is None else value,
+            permits=permits,
             ttl_ms=ttl_ms,
             deadline_s=deadline,
             # Otherwise the next holder would start while the command is still shutting down.

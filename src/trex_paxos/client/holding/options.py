@@ -1,8 +1,6 @@
 """The options that control how a member is kept registered, and their validation."""
 
-import re
 from dataclasses import dataclass
-from typing import Final
 
 from trex_paxos.client.crowd_waits import CrowdedStart
 from trex_paxos.client.holding.checks import Checker
@@ -11,9 +9,7 @@ from trex_paxos.client.marked import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, LINGER_S
 from trex_paxos.client.registration import Callback, OnEvent
 from trex_paxos.core.metadata.commands import MemberJoin
 from trex_paxos.core.request_errors import TrexError
-
-SECONDS_MAX: Final = 10**9
-UNITS_S: Final = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600, "d": 86400}
+from trex_paxos.runtime.output.durations import SECONDS_MAX
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -72,14 +68,6 @@ class Options:
                 "a strict member cannot have a grace time, because it could receive requests "
                 "after its lease has expired. Omit grace_s"
             )
-
-
-def seconds_in(text: str) -> float:
-    """The seconds in a time such as "2m". Raises ``ValueError``."""
-    match = re.fullmatch(r"(\d+(?:\.\d+)?)(ms|[smhd]?)", text)
-    if match is None or (seconds := float(match[1]) * UNITS_S[match[2]]) >= SECONDS_MAX:
-        raise ValueError(f"{text!r} is not a valid duration. Use a value such as 30s, 2m or 1h")
-    return seconds
 
 
 def _validate_seconds(name: str, seconds: float) -> None:

@@ -1,1 +1,1 @@
-"""What programs print: logs and ``--help``. Start with ``logs``."""
+"""Text for and from people: logs, ``--help`` and durations. Start with ``logs``."""

@@ -14,6 +14,7 @@ from typing import Any, Final
 import typer
 from typer.core import TyperCommand, TyperGroup
 
+from trex_paxos.runtime.output.durations import accept_units
 from trex_paxos.runtime.output.log_priority import printed_as_error
 
 UsageError: Final[Any] = typer.BadParameter.__mro__[1]
@@ -26,10 +27,13 @@ _TYPE: Final = r"<(?:list\[)?(\w+)(?: range)?\]?>"
 
 
 class _PlainHelp:
-    """Overrides the methods with which a command or a group of typer writes help."""
+    """Overrides the methods with which a command or a group of typer writes help, and makes its
+    durations accept units."""
 
     def __init__(self, **settings: Any) -> None:  # noqa: ANN401 - those of typer's command
         super().__init__(**settings | {"rich_markup_mode": None})
+        for parameter in settings.get("params") or ():
+            accept_units(parameter)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:  # noqa: ANN401
         if isinstance(self, TyperGroup):
