@@ -1,13 +1,16 @@
 """A new cluster's first leader evens out the default ring. No other cluster's owners change."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
 from tests.client.clients import client_of
-from tests.voters.here import here  # noqa: F401
+from tests.voters.here import Here, here, some_cluster  # noqa: F401
+from trex_paxos.add_ons import service_machine_for
 from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.metadata.rings.ring import TOKENS_PER_WEIGHT_KEY as KEY
+from trex_paxos.service import command
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 
@@ -58,6 +61,21 @@ async def test_raising_the_level_of_an_older_cluster_writes_no_setting(voters, m
     async with client_of(voters) as client:
         assert await client.driver.raise_level() == LEVEL
         assert not await client.list("")
+
+
+class Notes:
+    @command
+    def add(self) -> None: ...
+
+
+async def test_a_cluster_with_a_service_is_empty(tmp_path):
+    with some_cluster(1) as cluster:
+        async with Here(cluster, tmp_path, partial(service_machine_for, Notes)) as voters:
+            voters.starts_empty = False
+            await voters.start()
+            async with client_of(voters) as client:
+                assert (await client.driver.find_leader()).level == LEVEL
+                assert not await client.list("")
 
 
 async def test_the_test_cluster_is_empty():
