@@ -35,7 +35,7 @@ _run_installer() (
 )
 
 # send HOST USER NAME: copy the cluster file and the credentials NAME, which only USER may read.
-# It adds a line to ~/trex/machines, so that a recovery knows where new credentials belong.
+# It adds a line to ~/trex/machines, so that later commands know where the credentials belong.
 send() { _repair send "$@"; }
 
 # send_credentials HOST USER NAME: the same without the cluster file.
@@ -111,7 +111,6 @@ send_all() { _repair send_all "$@"; }
 fetch_backup() { _repair fetch_backup "$@"; }
 restore_backup() { _repair restore_backup "$@"; }
 recover_majority() { _repair recover_majority "$@"; }
-cancel_recovery() { _repair cancel_recovery "$@"; }
 switch_over() { _repair switch_over "$@"; }
 
 # settings.sh does not export APP.

@@ -33,6 +33,8 @@ COMMANDS: Final = Path("/usr/local/bin")
 VARIABLES: Final = Path("/etc/environment")
 CLUSTER_FILE: Final = "/etc/trex/cluster.toml"
 AGENTS: Final = ("trex-agent", "trex-proxy-agent")
+HIDDEN: Final = ("/home", "/root", "/run/user")
+"""What ``ProtectHome`` hides from the units."""
 CONSTRAINTS: Final = "trex_paxos/deploy/constraints.txt"
 
 STEP_S: Final = 1800
@@ -176,8 +178,18 @@ def trex_wheel(wheels: Path) -> Path:
 
 
 def try_out(environment: Path) -> None:
-    """Raise :class:`InstallError` unless all programs of ``environment`` can be imported."""
-    run(environment / "bin/python", "-I", "-c", IMPORT_ALL)
+    """Raise :class:`InstallError` unless the units can import all programs of ``environment``."""
+    python = environment / "bin/python"
+    advice = "Install Python where every user can read it, as docs/install.md does"
+    if any(map(python.resolve().is_relative_to, HIDDEN)):
+        raise InstallError(f"systemd hides {python.resolve()} from TRex's units. {advice}")
+    try:
+        run("runuser", "--user=trex", "--", python, "-I", "-c", IMPORT_ALL)
+    except InstallError:
+        raise InstallError(
+            f"the user trex cannot run TRex with {python.resolve()}. If the error above is about "
+            f"permissions: {advice}"
+        ) from None
 
 
 def point_to(environment: Path) -> None:

@@ -272,3 +272,13 @@ def test_the_trial_passes_here_and_notices_a_library_that_is_imported_late(tmp_p
     assert (ran := tried()).returncode == 0, ran.stderr
     (tmp_path / "starlette.py").touch()
     assert "starlette" in tried().stderr
+
+
+@pytest.mark.parametrize("home", ["/root", "/home/anna"])
+def test_a_python_that_systemd_hides_from_the_units_is_rejected(tmp_path, home):
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/python").symlink_to(f"{home}/no-such-python/bin/python3.15")
+    script = load_script()
+    script.run = lambda *_: None  # outside a unit, it works
+    with pytest.raises(script.InstallError, match=f"systemd hides {home}"):
+        script.try_out(tmp_path)

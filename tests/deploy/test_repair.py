@@ -7,23 +7,13 @@ from __future__ import annotations
 
 import io
 import json
+import os
 import subprocess
 from pathlib import Path
 
 import pytest
 from repair import __main__ as command_line
-from repair import (
-    console,
-    files,
-    lost_majority,
-    machines,
-    remains,
-    restore,
-    server,
-    ssh,
-    trex,
-    voters,
-)
+from repair import console, files, machines, rings, ssh, trex, voters
 from repair.cluster_file import ClusterFile
 from repair.console import Refusal, RepairError
 from repair.machines import Delivery
@@ -32,10 +22,8 @@ from repair.on_server.reply import read_reply, write_reply
 
 from trex_paxos.admin.cluster_init import cluster_file
 from trex_paxos.core.cluster import parse_cluster
-from trex_paxos.core.seed import LIFE_SLOTS
 
 HOSTS = [f"trex{number}" for number in range(1, 6)]
-BACKUP = trex.Snapshot(Path("trex.backup"), None, slot=100)
 
 
 @pytest.fixture
@@ -48,7 +36,6 @@ def cluster():
 def home(tmp_path, monkeypatch):
     monkeypatch.setattr(files, "HOME", tmp_path)
     monkeypatch.setattr(files, "CLUSTER", tmp_path / "cluster")
-    monkeypatch.setattr(files, "NEXT_CLUSTER", tmp_path / "cluster.next")
     monkeypatch.setattr(files, "CREDENTIALS", tmp_path / "cluster/credentials")
     monkeypatch.setattr(machines, "PATH", tmp_path / "machines")
     monkeypatch.setattr(console, "tasks", [])
@@ -62,11 +49,11 @@ def comments(text):
 
 
 def test_edits_of_the_cluster_file_keep_its_comments(cluster):
-    moved = cluster.with_voter(cluster.voter(3).on("fd00::6")).with_id("ab" * 16)
+    moved = cluster.with_voter(cluster.voter(3).on("fd00::6"))
     grown = moved.with_voter(cluster.voter(1).numbered(12).on("trex7"))
     assert comments(grown.text) == comments(cluster.text)
     parsed = parse_cluster(grown.text, "edited")
-    assert (parsed.cluster_id, parsed.voter(3).host) == ("ab" * 16, "fd00::6")
+    assert parsed.voter(3).host == "fd00::6"
     assert (parsed.voter(12).directory, parsed.voter(12).bind_host) == ("/data/voter-12", "0.0.0.0")
     assert grown.voter(3).address == "[fd00::6]:7407"
 
@@ -99,46 +86,6 @@ def test_a_confirmation_counts_only_for_its_own_cluster_and_kinds(monkeypatch):
         console.refuse_unless_confirmed("a" * 32, [full])
 
 
-def objections(cluster, states, backup, learners=(), works=False, snapshot=0):
-    """``states`` has a word for each voter's journal, or "-" for an unreachable machine."""
-    snapshots = [f"/data/snapshots/{snapshot:016d}.snapshot"]
-    journals = {
-        number: server.Journal(state, snapshots)
-        for number, state in enumerate(states.split(), 1)
-        if state != "-"
-    }
-    status = trex.Status(works, {}, frozenset(), frozenset(learners), frozenset(), "")
-    left = remains.Remains(cluster, status, journals, frozenset(learners), {})
-    found = restore.objections(left, backup, 0) if backup else lost_majority.objections(left, [])
-    return " ".join(each.text for each in found)
-
-
-def test_no_new_cluster_is_made_while_a_majority_has_its_journals(cluster):
-    for backup in (None, BACKUP):
-        assert "nothing is lost" in objections(cluster, "intact unchecked running - -", backup)
-        assert "The cluster works" in objections(cluster, "running " * 5, backup, works=True)
-    assert objections(cluster, "intact running unusable missing blank", None) == ""
-
-
-def test_a_new_disk_is_not_a_survivor(cluster):
-    assert objections(cluster, "running running running - -", None, learners=[3]) == ""
-    assert objections(cluster, "running blank missing - -", BACKUP, learners=[1]) == ""
-
-
-def test_a_backup_is_not_restored_while_a_voter_has_newer_data(cluster):
-    assert "recover_majority" in objections(cluster, "intact missing missing - -", BACKUP)
-    lost = "unusable missing missing - -"
-    assert "snapshot that is newer" in objections(cluster, lost, BACKUP, snapshot=101)
-    assert objections(cluster, lost, BACKUP, snapshot=100) == ""
-    assert objections(cluster, lost, BACKUP, snapshot=LIFE_SLOTS) == "", "it is the initial data"
-    assert journal.LIFE_SLOTS == LIFE_SLOTS
-
-
-def test_an_unreachable_majority_may_be_a_second_cluster(cluster):
-    assert "two clusters" in objections(cluster, "intact intact - - -", None)
-    assert "two clusters" in objections(cluster, "missing missing - - -", BACKUP)
-
-
 @pytest.mark.usefixtures("home")
 def test_a_missing_list_starts_with_what_the_install_page_has_sent():
     (files.CREDENTIALS / "backup").mkdir()
@@ -167,6 +114,7 @@ def test_a_stolen_voter_is_removed_before_another_is_added(cluster, monkeypatch,
     status = trex.Status(True, dict(enumerate(HOSTS[:3], 1)), *[frozenset()] * 3, "")
     monkeypatch.setattr(ClusterFile, "read", lambda: three)
     monkeypatch.setattr(trex, "status", lambda: status)
+    monkeypatch.setattr(rings, "take_from", lambda _: None)
     monkeypatch.setattr("sys.stdin", io.StringIO("trex3\n"))
     with pytest.raises(RepairError, match="First run `remove_voters 3`, even if"):
         machines.review(three.voters.values(), machines.read(), asks=True)
@@ -186,23 +134,25 @@ def test_revoked_credentials_are_not_sent(monkeypatch):
     assert [each.name for each in machines.deliverable()] == ["listener"]
 
 
-@pytest.mark.parametrize("renames", [0, 1, 2])
-def test_an_interrupted_switch_leaves_one_whole_cluster(home, monkeypatch, renames):
-    (home / "new").mkdir()
-    rename, left = files.rename, iter(range(renames))
+@pytest.mark.parametrize("command", ["recover_majority", "send_all"])
+def test_a_recovery_that_0_14_0_left_unfinished_is_refused_and_left_alone(home, command, capsys):
+    (plan := home / "cluster/plans/recovery.json").parent.mkdir()
+    plan.write_text(text := json.dumps({"to_retire": {}, "is_running": False}, indent=2))
+    umask = os.umask(0o022)
+    try:
+        assert command_line.main(command) == 1
+    finally:
+        os.umask(umask)
+    assert "finish or cancel" in capsys.readouterr().err and plan.read_text() == text
 
-    def interrupted(source, target):
-        if next(left, None) is None:
-            raise KeyboardInterrupt
-        rename(source, target)
 
-    with monkeypatch.context() as patched:
-        patched.setattr(files, "rename", interrupted)
-        with pytest.raises(KeyboardInterrupt):
-            files.switch_cluster(home / "new")
-    files.finish_switch()
-    assert files.CLUSTER.is_dir() and files.CREDENTIALS.exists() == (renames < 2)
-    assert len(list(home.glob("*/credentials/listener"))) == 1
+def test_a_plan_of_0_14_0_that_only_waits_for_a_lost_machine_blocks_nothing(home):
+    (plan := home / "cluster/plans/recovery.json").parent.mkdir()
+    plan.write_text(json.dumps({"to_retire": {"4": ["gone"]}, "is_running": True}, indent=2))
+    files.refuse_old_plan()
+    files.CLUSTER.rename(home / "cluster.next")  # it was interrupted between two renames
+    with pytest.raises(RepairError, match="finish or cancel"):
+        files.refuse_old_plan()
 
 
 def test_data_behind_a_link_is_set_aside_on_its_own_disk(tmp_path):
@@ -235,17 +185,7 @@ def test_a_journal_that_cannot_be_read_is_unusable_and_not_missing(tmp_path, bro
         (directory / "journal/1.journal").touch()
     (directory / broken).symlink_to(directory / broken)  # a loop fails even for root
     text = f'cluster_id = "ab"\n[[voters]]\nid = 1\ndirectory = {json.dumps(str(directory))}'
-    assert journal.examine(text, 1) == {"state": "unusable", "slot": 0, "snapshots": []}
-
-
-def test_an_unreadable_snapshot_does_not_stop_the_check_for_space(tmp_path, monkeypatch):
-    monkeypatch.setattr(journal, "ETC", tmp_path)
-    monkeypatch.setattr(journal, "NEW_JOURNAL_BYTES", 1 << 60)
-    (tmp_path / "snapshots").mkdir()
-    (snapshot := tmp_path / "snapshots/1.snapshot").symlink_to(snapshot)
-    text = f'cluster_id = "ab"\n[[voters]]\nid = 1\ndirectory = {json.dumps(str(tmp_path))}'
-    ((path, _, needed),) = journal.lack_of_space(text, 1, 0)
-    assert (path, needed) == (str(tmp_path), 1 << 60)
+    assert journal.examine(text, 1) == {"state": "unusable", "snapshots": []}
 
 
 def test_arguments_reach_a_server_as_text(tmp_path):
@@ -257,7 +197,6 @@ def test_arguments_reach_a_server_as_text(tmp_path):
     shown = subprocess.check_output(["bash", "-c", script], cwd=tmp_path, input=b"")
     assert json.loads(read_reply(shown)) == {
         "state": "missing",
-        "slot": 0,
         "snapshots": [str(snapshot)],
     }
     assert not (tmp_path / "ran").exists()

@@ -1,9 +1,8 @@
-"""What the recovery commands do to a server: transfers, checks of cluster and keys, going back."""
+"""What the recovery commands do to a server: transfers, and checks of cluster and keys."""
 
 from __future__ import annotations
 
 import getpass
-import json
 import shlex
 import shutil
 
@@ -13,6 +12,7 @@ from tests.machines.folders import Folders
 from trex_paxos.admin.authority import read_authority
 from trex_paxos.admin.cluster_init import init_cluster
 from trex_paxos.core.cluster import parse_cluster
+from trex_paxos.core.credentials import parse_keys
 
 USER = getpass.getuser()
 SEND = f"send trex1 {USER} voter-1"
@@ -46,7 +46,7 @@ def refusal(folders, script):
 def python(code):
     """A command that runs ``code`` on the operator's machine, with the modules of ``repair``."""
     start = """from pathlib import Path
-from repair import plans, sending, server, ssh
+from repair import server, ssh
 from repair.cluster_file import ClusterFile
 from repair.on_server import followers, voter
 cluster = ClusterFile.read()
@@ -64,22 +64,29 @@ def use(folders, copy):
     shutil.copytree(copy, folders.cluster)
 
 
-def test_no_earlier_step_of_a_rotation_replaces_a_later_one(folders, tmp_path):
-    etc = folders.server("trex1")
+def rings_in(directory):
+    keys = parse_keys((directory / "keys.toml").read_text())
+    return keys.voter, keys.stream
+
+
+@pytest.mark.full
+def test_an_older_copy_takes_the_keys_from_the_voters_at_each_step_of_a_rotation(folders, tmp_path):
+    held = folders.server("trex1") / "credentials/voter-1"
     succeed(folders, SEND)
     for step in range(4):
         earlier = shutil.copytree(folders.cluster, tmp_path / f"before-{step}")
         rotate(folders.cluster)
+        current = rings_in(folders.cluster / "authority")
         succeed(folders, SEND)
-        held, current = files_in(etc), shutil.copytree(folders.cluster, tmp_path / f"after-{step}")
+        assert rings_in(held) == current, "the operator's keys are further on"
         use(folders, earlier)
-        assert "is outdated" in refusal(folders, SEND)
-        assert files_in(etc) == held
-        use(folders, current)
+        assert "newer keys" in succeed(folders, SEND)
+        assert rings_in(held) == rings_in(folders.cluster / "authority") == current
     use(folders, earlier)
-    assert "is outdated" in refusal(folders, f"send_credentials trex1 {USER} listener")
-    rotate(folders.cluster)
-    assert "another stream key with the number 3" in refusal(folders, SEND)
+    rotate(folders.cluster)  # the same step, with other keys
+    app = folders.server("app1")
+    succeed(folders, f"send_credentials app1 {USER} listener")
+    assert rings_in(app / "credentials/listener") == (None, current[1])
 
 
 def test_a_replaced_signing_key_does_not_come_back(folders, tmp_path):
@@ -91,18 +98,15 @@ def test_a_replaced_signing_key_does_not_come_back(folders, tmp_path):
     assert "a signing key" in refusal(folders, SEND)
 
 
-def test_the_keys_of_a_replaced_cluster_do_not_count(folders, tmp_path):
-    etc = folders.server("trex1", unit="trex-voter@1")
+def test_the_keys_of_another_cluster_are_not_taken(folders, tmp_path):
+    folders.server("trex1", unit="trex-voter@1")
     rotate(folders.cluster)
     succeed(folders, SEND)
-    folders.cluster.rename(tmp_path / "trex/old-20270101T000000Z-cluster")
+    folders.cluster.rename(tmp_path / "trex/stolen")
     init_cluster(folders.cluster, 1, ["trex1"], 7400, "trex", None, None)
+    before = files_in(folders.cluster)
     assert "belongs to another cluster" in refusal(folders, SEND)
-    (folders.cluster / "life.seed").touch()  # as after a recovery by 0.13.0, which kept no list
-    succeed(folders, SEND)
-    assert files_in(etc / "credentials/voter-1") == files_in(
-        folders.cluster / "credentials/voter-1"
-    )
+    assert files_in(folders.cluster) == before
 
 
 def test_a_confirmation_counts_as_a_prefix_or_an_export_but_not_on_its_own_line(folders):
@@ -120,7 +124,7 @@ def test_no_step_changes_a_machine_of_another_cluster(folders, tmp_path):
     before = files_in(etc)
     steps = """
 assert server.retire(1, ["trex1"]) == []
-steps = voter.clear_voter, voter.format_voter, voter.put_back, voter.start_voter
+steps = voter.clear_voter, voter.format_voter, voter.recover, voter.start_voter
 for step in (*steps, followers.leave_old_cluster, followers.join_new_cluster):
     try:
         ssh.take_step("trex1", step)
@@ -185,46 +189,3 @@ def test_send_leaves_the_input_of_a_loop_alone_and_records_each_machine(folders,
     assert machines.read_text().endswith(f"app1 {USER} listener\napp2 {USER} listener\n")
     machines.write_text("a mistyped line of text\n")
     assert f"Add the line 'app1 {USER} listener'" in succeed(folders, loop)
-
-
-@pytest.mark.parametrize("has_data", [True, False])
-def test_a_cleared_voter_gets_exactly_its_old_files_back(folders, tmp_path, has_data):
-    etc, home = folders.server("trex1"), tmp_path / "data/voter-1"
-    succeed(folders, SEND)
-    (home / "journal").mkdir(parents=True)
-    (tmp_path / "data/old-20260101T000000Z-voter-1/journal").mkdir(parents=True)
-    if has_data:
-        (home / "journal/1.journal").write_text("old")
-    before = files_in(etc), files_in(home)
-
-    old = parse_cluster((folders.cluster / "cluster.toml").read_text(), "test").cluster_id
-    shutil.rmtree(folders.cluster)
-    init_cluster(folders.cluster, 1, ["trex1"], 7400, "trex", None, None, data=tmp_path / "data")
-    (folders.cluster / "predecessors").write_text(old)
-    arguments = "text=cluster.text, voter=1, neighbours=[1], keeps_record=True"
-    for _ in range(2):  # the recovery is repeated after it has formatted the voter
-        succeed(folders, python(f'ssh.take_step("trex1", voter.clear_voter, {arguments})'))
-        succeed(folders, SEND)
-        (home / "journal").mkdir()
-        (home / "journal/1.journal").write_text("new")
-    for _ in range(2):
-        succeed(folders, python('ssh.take_step("trex1", voter.put_back, text=cluster.text)'))
-        current = {path: data for path, data in files_in(etc).items() if "old-" not in str(path)}
-        assert (current, files_in(home)) == before
-
-
-def test_an_old_voter_that_kept_running_is_reported_with_its_journal(folders, tmp_path):
-    folders.server("trex9", (folders.cluster / "cluster.toml").read_text())
-    (journal := tmp_path / "data/voter-1/journal").mkdir(parents=True)
-    (journal / "1.journal").touch()
-    folders.program("trex-voter", "#!/bin/sh\necho 1.0")
-    rows = json.dumps([{"slot": 567, "accepted": 0}])
-    folders.program("trex", f"#!/bin/sh\ncat > /dev/null; echo '{rows}'")
-    stops = '[ "$1" != disable ] || touch "$PLACE/off"; [ -e "$PLACE/off" ] || echo active'
-    folders.program("systemctl", f"#!/bin/sh\n{stops}")
-    retire = """from repair import console, files
-files.save_plan(plans.ORIGIN, plans.Origin(last_slot=100))
-sending.retire_old_voters(plans.Recovery("", "", {"1": ["trex9"]}, []), cluster, ["trex9"])
-print(console.tasks)"""
-    shown = succeed(folders, python(retire))
-    assert "was still running" in shown and "467 slots ahead" in shown and str(journal) in shown

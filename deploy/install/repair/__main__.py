@@ -12,19 +12,17 @@ from typing import Final
 
 from repair import (
     backups,
-    cancel,
     console,
     files,
     keys,
-    lost_majority,
     machines,
     recovery,
-    restore,
     sending,
     uploads,
     voters,
 )
 from repair.console import RepairError, say
+from trex_paxos.core.cluster import ConfigError
 
 INTERRUPTED: Final = 130
 _SENDING: Final[dict[str, Callable[[machines.Delivery], None]]] = {
@@ -63,18 +61,17 @@ def _parser(name: str) -> argparse.ArgumentParser:
             parser.description = "Copy an hourly backup from $APP to ~/trex/fetched.backup."
             add("name", metavar="NAME", nargs="?", help="its file name (default: the newest)")
         case "restore_backup":
-            parser.description = "Replace the cluster with a new one that has a backup's data."
+            parser.description = "Recover a cluster that has lost its data, with a backup."
             add("file", metavar="FILE", type=Path)
             add("words", metavar="ID=HOST", nargs="*", default=[], help=moves)
         case "recover_majority":
-            parser.description = "Replace the cluster with a new one that has the survivors' data."
+            parser.description = "Recover a cluster that has lost its majority."
             more = f"{moves}, and FILE is a further backup, snapshot or salvaged file"
             add("words", metavar="ID=HOST|FILE", nargs="*", help=more)
         case "switch_over":
-            parser.description = "Move machines that missed a recovery to the new cluster."
+            parser.description = "Move machines to a new cluster from `trex init --like --seed`."
             add("hosts", metavar="HOST", type=_host, nargs="+")
-        case "cancel_recovery":
-            parser.description = "Go back to the old cluster, unless a new voter has started."
+            add("--from", dest="old", metavar="DIR", type=Path, help="the old cluster's directory")
         case "send" | "send_credentials":
             what = "the cluster file and " if name == "send" else ""
             parser.description = f"Copy {what}the credentials NAME, which only USER may read."
@@ -85,7 +82,7 @@ def _parser(name: str) -> argparse.ArgumentParser:
         case _:
             parser.error("there is no such command")
     if name in ("restore_backup", "recover_majority"):
-        add("--accept-loss", action="store_true", help="do not ask if writes may be lost")
+        add("--accept-loss", action="store_true", help="do not ask before losing writes")
     add("--yes", action="store_true", help="do not ask which machines to leave out")
     return parser
 
@@ -106,7 +103,9 @@ def _request(parser: argparse.ArgumentParser, given: argparse.Namespace) -> reco
                 moves[int(move[1])] = _host(move[2])
             except argparse.ArgumentTypeError as error:
                 parser.error(str(error))
-    return recovery.Request(parser.prog, seeds, moves, not given.yes, given.accept_loss)
+    # Whoever restores a backup without a question has accepted the loss of later writes.
+    accepts_loss = given.accept_loss or (is_restore and given.yes)
+    return recovery.Request(seeds, moves, not given.yes, accepts_loss)
 
 
 def _run(name: str, given: argparse.Namespace) -> None:
@@ -125,13 +124,9 @@ def _run(name: str, given: argparse.Namespace) -> None:
         case "fetch_backup":
             backups.fetch_backup(given.name)
         case "switch_over":
-            sending.switch_over(given.hosts)
-        case "cancel_recovery":
-            cancel.cancel_recovery()
-        case "restore_backup":
-            restore.restore_backup(given.request)
+            sending.switch_over(given.hosts, given.old)
         case _:
-            lost_majority.recover_majority(given.request)
+            recovery.recover(given.request)
 
 
 def main(name: str, *words: str) -> int:
@@ -147,9 +142,9 @@ def main(name: str, *words: str) -> int:
             _SENDING[name](machines.Delivery(given.host, given.user, given.name))
             return 0
         files.lock()
-        files.finish_switch()
+        files.refuse_old_plan()
         _run(name, given)
-    except (RepairError, OSError) as error:
+    except (RepairError, ConfigError, OSError) as error:
         say(f"\n{name}: {error}", sys.stderr)
         code = 1
     except KeyboardInterrupt:

@@ -4,18 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from repair import cluster_file, files, ssh, trex, uploads
+from repair import cluster_file, rings, trex
 from repair.cluster_file import ClusterFile, Voter
 from repair.console import RepairError
-from repair.on_server.delivery import check_keys
-from repair.plans import SALVAGE, Recovery
 
 
 def working_cluster(cluster: ClusterFile, changing: Collection[int] = ()) -> trex.Status:
     """The status of a cluster that can be changed. Raises :class:`RepairError` for any other.
-    ``changing`` are the voters in which an interrupted command may have left the file behind."""
-    if (recovery := Recovery.load()) and not recovery.is_running:
-        raise RepairError(f"A recovery is unfinished. {recovery.advice}")
+    ``changing`` are the voters in which an interrupted command may have left the file behind.
+    The operator's keys are brought up to date."""
     status = trex.status()
     if not status.works:
         raise RepairError(
@@ -23,20 +20,11 @@ def working_cluster(cluster: ClusterFile, changing: Collection[int] = ()) -> tre
             "status` finds none. Start the stopped voters. If a majority has lost its data, use "
             "recover_majority.".lstrip()
         )
-    files.drop_plan(SALVAGE)  # it was abandoned, and its learners may now get a vote
     if difference := difference_between(cluster, status, changing):
         raise RepairError(difference)
     # A voter that is being changed is not asked, because a thief may have its machine.
-    require_current_keys(cluster, status.voting - set(changing))
+    rings.take_from([each for each in cluster.voters.values() if each.id not in changing])
     return status
-
-
-def require_current_keys(cluster: ClusterFile, asked: Collection[int]) -> None:
-    """Stop if one of the voters ``asked`` has newer keys than the operator. Each server checks this
-    when it gets credentials, but a bare machine has no keys to compare."""
-    for voter in (each for each in cluster.voters.values() if each.id in asked):
-        if (keys := uploads.keys_of(voter.name)) and ssh.is_reachable(voter.host):
-            ssh.take_step(voter.host, check_keys, keys=keys)
 
 
 def difference_between(

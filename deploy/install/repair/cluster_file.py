@@ -99,12 +99,6 @@ class ClusterFile:
             raise RepairError(f"{PATH} has no voter {number}. Its voters are {known}.")
         return self.voters[number]
 
-    def with_id(self, cluster_id: str) -> ClusterFile:
-        """The same file for another cluster."""
-        edited = ClusterFile(_assign(self.text, "cluster_id", cluster_id))
-        _require_edited(edited.id == cluster_id)
-        return edited
-
     def with_voter(self, voter: Voter) -> ClusterFile:
         """The file with ``voter`` added, or in place of the voter that has its id."""
         if (old := self.voters.get(voter.id)) is None:

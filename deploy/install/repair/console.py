@@ -47,8 +47,7 @@ def _confirmed_kinds(cluster_id: str) -> list[str]:
 
 def confirmation(cluster_id: str, *kinds: str) -> str:
     """The words that overrule refusals of these ``kinds``, and those that are overruled already.
-    They name the cluster, and a restore changes the cluster's id, so a line from the shell's
-    history cannot restore twice."""
+    They name the cluster, so a line from the shell's history does not apply to another one."""
     words = dict.fromkeys((short(cluster_id), *_confirmed_kinds(cluster_id), *kinds))
     return f"ANYWAY={'_'.join(words)}"
 

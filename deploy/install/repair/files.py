@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from repair.console import RepairError, say
 from repair.on_server.aside import dated_name
+from repair.on_server.host import cluster_id_in
 from repair.on_server.paths import exists
 
 if TYPE_CHECKING:
@@ -20,8 +21,7 @@ HOME: Final = Path.home() / "trex"
 CLUSTER: Final = HOME / "cluster"
 CREDENTIALS: Final = CLUSTER / "credentials"
 LIFE_SEED: Final = CLUSTER / "life.seed"
-"""The initial data of a restored cluster. Other clusters have no such file."""
-NEXT_CLUSTER: Final = HOME / "cluster.next"
+"""The initial data of a cluster from `trex init --seed`. Other clusters have no such file."""
 
 _Plan = TypeVar("_Plan", bound="DataclassInstance")
 
@@ -64,29 +64,29 @@ def set_aside(path: Path) -> None:
         say(f"{path} is now {target}.")
 
 
-def switch_cluster(new: Path) -> None:
-    """Make the directory ``new`` the operator's cluster, and set the old one aside."""
-    if new != NEXT_CLUSTER:
-        set_aside(NEXT_CLUSTER)
-        rename(new, NEXT_CLUSTER)
-    set_aside(CLUSTER)
-    finish_switch()
+def cluster_id() -> str:
+    """The id of the operator's cluster."""
+    return cluster_id_in(CLUSTER)
 
 
-def finish_switch() -> None:
-    """Take the last step of :func:`switch_cluster`, if an interruption has left it undone."""
-    if exists(NEXT_CLUSTER) and not exists(CLUSTER):
-        rename(NEXT_CLUSTER, CLUSTER)
+def _plan_file(name: str) -> Path:
+    return CLUSTER / "plans" / f"{name}.json"
 
 
-def _plan_file(name: str, cluster: Path | None = None) -> Path:
-    # Plans are kept with their cluster, so that a restore leaves the old cluster's plans behind.
-    return (cluster or CLUSTER) / "plans" / f"{name}.json"
+def refuse_old_plan() -> None:
+    """Stop if version 0.14.0 is halfway through replacing the cluster with a new one."""
+    plan = _plan_file("recovery")
+    is_switching = exists(HOME / "cluster.next") and not exists(CLUSTER)
+    if is_switching or (exists(plan) and '"is_running": true' not in plan.read_text()):
+        raise RepairError(
+            f"A recovery by TRex 0.14.0 or earlier is unfinished in {HOME}, so nothing was "
+            "changed. Install that version on this machine, and finish or cancel the recovery."
+        )
 
 
-def load_plan(name: str, kind: type[_Plan], cluster: Path | None = None) -> _Plan | None:
+def load_plan(name: str, kind: type[_Plan]) -> _Plan | None:
     """The recorded plan of an unfinished command, if there is one."""
-    path = _plan_file(name, cluster)
+    path = _plan_file(name)
     try:
         return kind(**json.loads(path.read_text()))
     except FileNotFoundError:
@@ -95,9 +95,9 @@ def load_plan(name: str, kind: type[_Plan], cluster: Path | None = None) -> _Pla
         raise RepairError(f"{path} is unreadable: {error}. Move it away to start over.") from None
 
 
-def save_plan(name: str, plan: DataclassInstance, cluster: Path | None = None) -> None:
+def save_plan(name: str, plan: DataclassInstance) -> None:
     """Record a plan durably."""
-    path = _plan_file(name, cluster)
+    path = _plan_file(name)
     path.parent.mkdir(exist_ok=True)
     _sync(path.parent.parent)
     write(path, json.dumps(dataclasses.asdict(plan), indent=2))

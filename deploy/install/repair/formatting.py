@@ -11,14 +11,14 @@ from repair.on_server.paths import exists
 from repair.ssh import take_step
 
 
-def format_voter(cluster: ClusterFile, voter: Voter, *, keeps_record: bool = False) -> None:
-    """Set aside whatever the voter had before, and format it. With ``keeps_record``, the server
-    notes how to undo this."""
+def format_voter(cluster: ClusterFile, voter: Voter) -> None:
+    """Set aside whatever the voter had before, and format it."""
     host, has_seed = voter.host, exists(files.LIFE_SEED)
     server.install_if_needed(host)
     say(f"Formatting voter {voter.id} on {host}.")
     neighbours = [each.id for each in cluster.voters.values() if each.host == host]
     which = {"text": cluster.text, "voter": voter.id}
-    take_step(host, steps.clear_voter, **which, neighbours=neighbours, keeps_record=keeps_record)
-    uploads.upload(host, cluster, [Delivery(host, "trex", voter.name)], with_seed=has_seed)
+    take_step(host, steps.clear_voter, **which, neighbours=neighbours)
+    uploads.upload(host, None, [Delivery.of(voter)], with_seed=has_seed)
     take_step(host, steps.format_voter, **which, has_seed=has_seed)
+    uploads.upload(host, cluster)  # last, because it shows `switch_over` that the machine is done

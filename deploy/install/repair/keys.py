@@ -6,7 +6,7 @@ import time
 from dataclasses import dataclass
 from typing import Any, Final
 
-from repair import checks, files, machines, ssh, trex, uploads
+from repair import checks, files, machines, rings, ssh, trex, uploads
 from repair.cluster_file import ClusterFile
 from repair.console import Refusal, RepairError, refuse_unless_confirmed, say, to_do
 
@@ -39,9 +39,9 @@ def rotate_keys(*, asks: bool) -> None:
     left_behind: set[str] = set()
     if is_resumed or any(len(numbers) > 1 for numbers in keys.values()):
         _deliver(cluster, left_behind)  # the last step may not have reached everybody
-    while rings := [ring for ring, now in _key_numbers().items() if {*now} & {*plan.old[ring]}]:
+    while due := [ring for ring, now in _key_numbers().items() if {*now} & {*plan.old[ring]}]:
         say("Taking the next step of the rotation.")
-        trex.rows("keys", "rotate", "--ring", rings[0] if len(rings) == 1 else "both")
+        trex.rows("keys", "rotate", "--ring", due[0] if len(due) == 1 else "both")
         _deliver(cluster, left_behind)
     files.drop_plan(_PLAN)
     say("The keys have been replaced.")
@@ -52,6 +52,18 @@ def rotate_keys(*, asks: bool) -> None:
         )
     for process in sorted(left_behind):
         to_do(f"Use `send` to update {process}, and restart it. Skip this if it was stolen.")
+
+
+def replace_at_once() -> None:
+    """Give the operator new keys while no voter has any data, and so none can say which keys are
+    current. The operator's copy may have keys that were replaced after a theft."""
+    authority = rings.authority()
+    for name in ("voter", "stream"):
+        old = set(getattr(authority.keys, name).keys)
+        while old & set(getattr(authority.keys, name).keys):
+            authority.rotate(files.CLUSTER, voter=name == "voter", stream=name == "stream")
+    say("No disk has survived, so the encryption keys have been replaced.")
+    to_do(f"Update your offline copy of {files.CLUSTER}.")
 
 
 def _key_numbers() -> dict[str, list[int]]:
@@ -65,7 +77,7 @@ def _deliver(cluster: ClusterFile, left_behind: set[str]) -> None:
     """Send the voters their keys, and wait until all processes use them. The listeners that the
     operator gives up are added to ``left_behind``, and are not awaited again."""
     for voter in cluster.voters.values():
-        uploads.upload(voter.host, None, [machines.Delivery(voter.host, "trex", voter.name)])
+        uploads.upload(voter.host, None, [machines.Delivery.of(voter)])
     say("Waiting until every voter and listener has the keys.")
     until_s = time.monotonic() + WAIT_S
     while gaps := {

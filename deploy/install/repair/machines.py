@@ -33,6 +33,11 @@ class Delivery(NamedTuple):
     user: str
     name: str
 
+    @classmethod
+    def of(cls, voter: Voter) -> Delivery:
+        """A voter's own credentials."""
+        return cls(voter.host, "trex", voter.name)
+
 
 def _line(delivery: Delivery) -> str:
     return f"{shlex.join(delivery)}\n"
@@ -84,8 +89,7 @@ def deliverable(deliveries: Sequence[Delivery] | None = None) -> list[Delivery]:
 def review(voters: Collection[Voter], deliveries: Sequence[Delivery], *, asks: bool) -> None:
     """Show who is about to get credentials. If ``asks`` is set, let the operator take machines off
     the list."""
-    voter_rows = [Delivery(each.host, "trex", each.name) for each in voters]
-    rows = [*voter_rows, *deliveries]
+    rows = [*map(Delivery.of, voters), *deliveries]
     say("These machines will get credentials:")
     for host in dict.fromkeys(each.host for each in rows):
         say(f"  {host}: {', '.join(each.name for each in rows if each.host == host)}")

@@ -1,127 +1,63 @@
-"""What ``restore_backup`` and ``recover_majority`` share: replacing the cluster with a new one.
+"""Recovering a cluster that has lost its majority: ``recover_majority`` and ``restore_backup``.
 
-A recovery has two halves. The first, an :class:`Attempt`, decides whether it is needed and creates
-the new cluster's files. It changes no data on the servers, and a repetition starts it over. It ends
-by switching ~/trex/cluster to the new files, which include the plan. The second half, in
-``new_cluster.py``, carries out that plan, and :func:`resume` continues it.
+``trex-voter recover`` and ``trex voters add`` decide what is safe, and which data is the newest.
+This module only carries files between the machines, and starts and stops voters. It records
+nothing: each step follows from what the servers show, so any operator can repeat the command.
 """
 
 from __future__ import annotations
 
-import hashlib
-import shlex
-import shutil
-from collections.abc import Callable, Sequence
+import sys
+import tempfile
+from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import cached_property
 from pathlib import Path
 from typing import Final
 
-from repair import checks, files, lineage, machines, new_cluster, remains, server, ssh, trex
-from repair.cluster_file import ClusterFile
-from repair.console import (
-    Refusal,
-    RepairError,
-    confirmation,
-    is_confirmed,
-    refuse_unless_confirmed,
-    say,
+from repair import (
+    backups,
+    checks,
+    files,
+    keys,
+    machines,
+    rings,
+    sending,
+    server,
+    ssh,
+    trex,
+    uploads,
 )
+from repair.cluster_file import ClusterFile, Voter
+from repair.console import RepairError, refuse_unless_confirmed, say, to_do
+from repair.formatting import format_voter
 from repair.on_server.aside import dated_name
-from repair.on_server.journal import lack_of_space
-from repair.on_server.paths import is_dir
-from repair.plans import ORIGIN, RECOVERY, Origin, Recovery
-from repair.remains import Remains
 
-_MIB: Final = 1 << 20
+WORKS: Final = (
+    "The cluster works, so no data was changed.\n"
+    "- To put a backup's keys back, run: trex snapshot restore FILE\n"
+    "- To repair or move a voter, use replace_voter.\n"
+    "- If the authority was stolen, follow docs/recovery.md#replace-a-stolen-authority."
+)
 
 
 @dataclass(frozen=True)
 class Request:
     """What the operator has typed. ``moves`` has the new machine for each ID=HOST."""
 
-    command: str
     seeds: Sequence[Path]
     moves: dict[int, str]
     asks: bool
     accepts_loss: bool
 
-    def digest(self) -> str:
-        """Identifies the data that is to be recovered. The machines may change between attempts."""
-        digests = []
-        for path in self.seeds:
-            with path.open("rb") as file:
-                digests.append(hashlib.file_digest(file, "sha256").hexdigest())
-        return " ".join((self.command, *sorted(digests)))
 
-
-def resume(request: Request) -> bool:
-    """Continue the recovery that ``request`` has started. Returns False if there is none."""
-    cluster = ClusterFile.read()
-    if (plan := _plan_to_resume(request, cluster)) is None:
-        return False
-    draft, origin = _with_moves(cluster, request.moves), Origin.load()
-    lineage.confirmed.update(origin.taken_over)
-    if plan.is_running:
-        if draft.voters != cluster.voters:
-            raise RepairError("The new cluster is running. To move a voter, use replace_voter.")
-        say(
-            "This recovery has already created the cluster, so only its last steps are repeated. "
-            f"To recover once more, put {confirmation(cluster.id, 'again')} before the command."
-        )
-        if waiting := new_cluster.waiting(plan):
-            machines.review((), waiting, asks=request.asks)
-    else:
-        say("Continuing the unfinished recovery.")
-        _require_reachable(draft)
-        machines.review(draft.voters.values(), new_cluster.waiting(plan), asks=request.asks)
-        _check_machines(cluster, draft, [], origin.taken_over)
-        _back_up_old_cluster(cluster)
-        files.save_plan(ORIGIN, Origin(origin.last_slot, sorted(lineage.confirmed)))
-        _note_moves(plan, cluster, draft)
-        plan.save()
-        draft.save()
-    new_cluster.carry_out(plan, draft)
-    return True
-
-
-def _plan_to_resume(request: Request, cluster: ClusterFile) -> Recovery | None:
-    plan = Recovery.load()
-    if plan is None or is_confirmed(cluster.id, "again"):
-        return None
-    is_same = plan.request == request.digest()
-    if plan.is_running:
-        return plan if is_same and trex.status().works else None
-    if not is_same:
-        refusal = Refusal("again", f"Another recovery is unfinished. {plan.advice}")
-        refuse_unless_confirmed(cluster.id, [refusal])
-    return plan
-
-
-def _back_up_old_cluster(cluster: ClusterFile) -> None:
-    """Save the writes that the old cluster has accepted since the recovery was interrupted."""
-    if old := lineage.previous_directory():
-        if trex.status(old / "cluster.toml").works:
-            trex.save_last_backup(_new_data_directory(), old / "cluster.toml")
-        return
-    running = [
-        voter
-        for voter in cluster.voters.values()
-        if ssh.is_reachable(voter.host)
-        and server.owner_of(voter.host).id != cluster.id
-        and server.examine(cluster, voter).state == "running"
-    ]
-    if 2 * len(running) > len(cluster.voters):
-        text = (
-            "A majority of the old voters is running. Their last writes cannot be saved, because "
-            f"their directory, old-DATE-cluster, is not in {files.HOME}. Put it there."
-        )
-        refuse_unless_confirmed(cluster.id, [Refusal("unsaved", text)])
-
-
-def _new_data_directory() -> Path:
-    (directory := dated_name(files.HOME, "data")).mkdir()
-    return directory
+def recover(request: Request) -> None:
+    """Recover the cluster unless it works, and give a seat to every voter that has none."""
+    old = ClusterFile.read()
+    new = _with_moves(old, request.moves)
+    # The operator's file changes only after the cluster has. Credentials are found beside the file.
+    with tempfile.NamedTemporaryFile(dir=files.CLUSTER, prefix=".cluster.") as draft:
+        Path(draft.name).write_text(new.text, encoding="utf-8")
+        _Recovery(request, old, new, Path(draft.name)).run()
 
 
 def _with_moves(cluster: ClusterFile, moves: dict[int, str]) -> ClusterFile:
@@ -134,131 +70,192 @@ def _with_moves(cluster: ClusterFile, moves: dict[int, str]) -> ClusterFile:
     return draft
 
 
-def _require_reachable(draft: ClusterFile) -> None:
-    """The first election needs every voter of the new cluster."""
-    if gone := [each for each in draft.voters.values() if not ssh.is_reachable(each.host)]:
-        raise RepairError(
-            f"A new cluster needs all of its voters, but ssh cannot reach "
-            f"{', '.join(each.host for each in gone)}. If that is permanent, name new machines by "
-            f"adding {' '.join(f'{each.id}=HOST' for each in gone)} to the command."
-        )
+class _Recovery:
+    """One run of the command. ``new`` is the cluster file ``old`` with the voters moved, and is
+    stored in ``config``."""
 
+    def __init__(self, request: Request, old: ClusterFile, new: ClusterFile, config: Path) -> None:
+        self._request, self._old, self._new, self._config = request, old, new, config
+        self._given = [trex.verify(path) for path in request.seeds]
+        self._voters = [each for each in new.voters.values() if ssh.is_reachable(each.host)]
+        self._moved_away = [each for each in old.voters.values() if each != new.voters[each.id]]
 
-def _check_machines(
-    cluster: ClusterFile,
-    draft: ClusterFile,
-    refusals: list[Refusal],
-    taken_over: Sequence[str] = (),
-) -> None:
-    """Stop unless every voter of ``draft`` can have its machine. ``refusals`` are shown together
-    with those that concern the machines. ``taken_over`` are the clusters confirmed earlier."""
-    foreign, known = [], {each.host for each in cluster.voters.values()}
-    for voter in (each for each in draft.voters.values() if ssh.is_reachable(each.host)):
-        if taken_over and server.owner_of(voter.host).id in taken_over:
-            continue
-        if found := server.objections_to(voter.host, cluster):
-            advice = f"To leave it alone, add {voter.id}=HOST to the command."
-            foreign += [Refusal(kind, f"{text} {advice}") for kind, text in found]
-        elif voter.host not in known:
-            server.require_no_other_voter(voter.host, cluster, voter.id)
-    refuse_unless_confirmed(cluster.id, [*refusals, *foreign])
-    _require_reachable(draft)
+    def run(self) -> None:
+        status = self._status()
+        self._check_machines(status)
+        if self._seatless(status) or self._request.moves:
+            others = machines.deliverable() if self._request.moves else ()
+            machines.review(self._seatless(status), others, asks=self._request.asks)
+            status = self._status() if status.works else self._recover()
+        if status.works:
+            self._require_same_voters(status)
+        for voter in self._moved_away:
+            self._retire(voter)
+        if joining := self._seatless(status):
+            self._add(joining)
+        for voter in self._new.voters.values():
+            if voter not in self._voters and not (status.works and voter.id in status.hosts):
+                to_do(
+                    f"Voter {voter.id} has no seat. When {voter.host} is back, run "
+                    f"`recover_majority`. If it is gone, run `recover_majority {voter.id}=HOST`."
+                )
+        if self._request.moves:
+            self._new.save()
+            if len(self._moved_away) == len(self._new.voters):
+                to_do("No old address remains, so restart all listeners, agents and applications.")
+            sending.send_everywhere(self._new)
+        if status.works and not joining:
+            raise RepairError(WORKS)
+        say("The cluster was working, so no data was changed." if status.works else "Recovered.")
 
+    def _status(self) -> trex.Status:
+        """What the voters report at their old addresses, or else at their new ones."""
+        status = trex.status()
+        return status if status.works or not self._moved_away else trex.status(self._config)
 
-def _full_disks(draft: ClusterFile, seed_bytes: int) -> list[Refusal]:
-    return [
-        Refusal(
-            "space",
-            f"{voter.host} has {free // _MIB} MiB free in {path}, but the new voter needs about "
-            f"{-(-needed // _MIB)} MiB beside the old data. Free some space first.",
-        )
-        for voter in draft.voters.values()
-        if ssh.is_reachable(voter.host)
-        for path, free, needed in ssh.take_step(
-            voter.host, lack_of_space, text=draft.text, voter=voter.id, seed_bytes=seed_bytes
-        )
-    ]
+    def _seatless(self, status: trex.Status) -> list[Voter]:
+        return [each for each in self._voters if not status.works or each.id not in status.hosts]
 
-
-def _note_moves(plan: Recovery, cluster: ClusterFile, draft: ClusterFile) -> None:
-    """Record that the voters of ``cluster`` must stop wherever ``draft`` has moved them away."""
-    for number, voter in draft.voters.items():
-        hosts = [*plan.to_retire.get(str(number), ()), cluster.voters[number].host]
-        plan.to_retire[str(number)] = [each for each in dict.fromkeys(hosts) if each != voter.host]
-
-
-class Attempt:
-    """The first half of a recovery. ``objections`` gives the command's own reasons to refuse."""
-
-    def __init__(self, request: Request, objections: Callable[[Remains], list[Refusal]]) -> None:
-        if not is_dir(authority := files.CLUSTER / "authority"):
+    def _check_machines(self, status: trex.Status) -> None:
+        if status.works:
+            self._require_same_voters(status)
+        elif 2 * len(self._voters) <= len(self._new.voters):
+            gone = [each for each in self._new.voters.values() if each not in self._voters]
             raise RepairError(
-                f"{authority} is missing. Put your offline copy there. If you have none, follow "
-                "docs/recovery.md#recover-by-hand."
+                "A recovery needs the machines of a majority, but ssh cannot reach "
+                f"{', '.join(each.host for each in gone)}. If they are permanently gone, name new "
+                f"machines by adding {' '.join(f'{each.id}=HOST' for each in gone)} to the command."
             )
-        self._request, self._objections = request, objections
-        self._cluster = ClusterFile.read()
-        self._draft = _with_moves(self._cluster, request.moves)
-        self._seed_bytes = max((path.stat().st_size for path in request.seeds), default=0)
+        refusals = []
+        for voter in self._seatless(status):
+            if not (objections := server.objections_to(voter.host, self._old)):
+                server.require_no_other_voter(voter.host, self._old, voter.id)
+            refusals += objections
+        refuse_unless_confirmed(self._old.id, refusals)
 
-    @cached_property
-    def directory(self) -> Path:
-        """Where this attempt keeps the data that it collects."""
-        return _new_data_directory()
+    def _require_same_voters(self, status: trex.Status) -> None:
+        """Stop if a working cluster has a voter that the operator has elsewhere, or not at all."""
+        seatless = self._new.voters.keys() - status.hosts.keys()
+        if difference := checks.difference_between(self._new, status, seatless):
+            raise RepairError(f"{WORKS}\n{difference}")
 
-    @cached_property
-    def copies(self) -> list[Path]:
-        """Copies of the operator's files, which a repetition can use if the originals are gone."""
-        return [
-            shutil.copyfile(path, self.directory / f"given-{place}-{path.name}")
-            for place, path in enumerate(self._request.seeds, 1)
-        ]
+    def _recover(self) -> trex.Status:
+        """Prepare a dormant recovery, unless the cluster turns out to work. Returns its status."""
+        reachable = (each for each in self._moved_away if ssh.is_reachable(each.host))
+        disks = [each for each in (*self._voters, *reachable) if self._is_ours(each)]
+        for voter in disks:
+            self._start_if_it_has_data(voter)
+        if (status := self._status()).works:
+            return status
+        rings.take_from(self._voters)
+        checks.require_credentials(self._voters)
+        (directory := dated_name(files.HOME, "data")).mkdir()
+        found = [(voter, seed) for voter in disks if (seed := self._salvage(voter, directory))]
+        chosen = self._choose(found)
+        seeds = [*self._given, *(seed for _, seed in found), *backups.newest(directory)]
+        if not seeds:
+            raise RepairError("No voter has any data. Name a backup: restore_backup FILE")
 
-    def check(self) -> Remains:
-        """Look at the servers, and stop if there is a reason to refuse. Call this again after a
-        question, since the cluster may have been started or recovered while the command waited."""
-        ssh.is_reachable.cache_clear()
-        left = remains.survey(self._cluster)
-        if difference := checks.difference_between(self._cluster, left.status):
-            if left.status.works:
-                raise RepairError(difference)
-            say(f"Warning: {difference} The new cluster gets the voters of the file.")
-        refusals = [*self._objections(left), *_full_disks(self._draft, self._seed_bytes)]
-        _check_machines(self._cluster, self._draft, refusals)
-        return left
+        self._update(chosen)
+        server.stop_voter(chosen.id, chosen.host, disables=False)
+        try:
+            if not self._request.accepts_loss:
+                uploads.recover(chosen, seeds, accepts_loss=False)
+                _ask()
+                if (status := self._status()).works:  # the voters are back, or a colleague was here
+                    return status
+            if not found:
+                keys.replace_at_once()
+                self._update(chosen)
+            uploads.recover(chosen, seeds, accepts_loss=True)
+        finally:
+            self._start_if_it_has_data(chosen)
+        to_do(f"Once you are sure of the result, delete {directory}, and old-* on the voters.")
+        for given in self._given:
+            if given.slot < max(each.slot for each in seeds):
+                to_do(
+                    f"There was newer data than {given.path}, and it was kept. If you want that "
+                    f"file's keys instead, run: trex snapshot restore {given.path}"
+                )
+        return status
 
-    def review_machines(self) -> None:
-        """Let the operator leave machines out."""
-        # Show the whole list, because only `trex init` knows which certificates it issues again.
-        machines.review(self._draft.voters.values(), machines.read(), asks=self._request.asks)
-
-    def create_cluster(self, seeds: Sequence[Path], left: Remains, hourly_slot: int) -> None:
-        """Create the new cluster's files, and check the servers a last time."""
-        new = self.directory / "new"
-        options = [word for seed in seeds for word in ("--seed", seed.absolute())]
-        options += ["--accept-loss"] if self._request.accepts_loss else []
-        # If ~/trex/cluster is an outdated copy, only the servers know of later recoveries.
-        options += ["--after-slot", str(remains.highest_known_slot(left, self._draft, hourly_slot))]
-        trex.run("init", new, "--like", files.CLUSTER, "--scripted", *options)
-        # The old text is kept for its comments. `trex init` has changed nothing else.
-        file = new / "cluster.toml"
-        files.write(file, self._draft.with_id(ClusterFile.read(file).id).text)
-        self._seed_bytes = (new / files.LIFE_SEED.name).stat().st_size
-        if self.check().status.works:
-            trex.save_last_backup(self.directory)
-
-    def finish(self, last_slot: int) -> None:
-        """Switch to the new cluster, whose data ends at ``last_slot``, and carry out its plan."""
-        new, earlier = self.directory / "new", Recovery.load()
-        plan = Recovery(
-            self._request.digest(),
-            command=shlex.join((self._request.command, *map(str, self.copies))),
-            to_retire=earlier.to_retire if earlier else {},
-            to_switch=sorted({each.host for each in machines.read()}),
+    def _choose(self, found: list[tuple[Voter, trex.Snapshot]]) -> Voter:
+        """The voter to recover: the one with the longest intact journal. If there is none, a disk
+        must be cleared. Taking the poorest lets a repetition still find the newest data."""
+        seeds = {voter.id: seed for voter, seed in found if voter in self._voters}
+        ranked = sorted(
+            self._voters, key=lambda each: seeds[each.id].slot if each.id in seeds else 0
         )
-        _note_moves(plan, self._cluster, self._draft)
-        files.save_plan(RECOVERY, plan, new)
-        files.save_plan(ORIGIN, Origin(last_slot, sorted(lineage.confirmed)), new)
-        lineage.pass_on(new)
-        files.switch_cluster(new)
-        new_cluster.carry_out(plan, ClusterFile.read())
+        if intact := [each for each in ranked if each.id in seeds and not self._is_lost(each)]:
+            return intact[-1]
+        if ranked[0].id in seeds:
+            say(f"If you repeat this command, use recover_majority {seeds[ranked[0].id].path}")
+        return ranked[0]
+
+    def _is_ours(self, voter: Voter) -> bool:
+        return server.owner_of(voter.host).id in ("", self._old.id)
+
+    def _is_lost(self, voter: Voter) -> bool:
+        return not self._is_ours(voter) or server.examine(self._new, voter).is_lost
+
+    def _start_if_it_has_data(self, voter: Voter) -> None:
+        """Blank voters wait for the recovery. Together, they would start an empty cluster."""
+        if server.examine(self._new, voter).has_data:
+            try:
+                server.install_if_needed(voter.host)
+                server.start_voter(voter)
+            except RepairError as error:
+                say(str(error))
+
+    def _salvage(self, voter: Voter, directory: Path) -> trex.Snapshot | None:
+        """Fetch a voter's data, or else its newest intact snapshot. The voter is then started
+        again, so that `trex-voter recover` can ask it."""
+        target = directory / f"voter-{voter.id}-{voter.host}.seed"
+        server.stop_voter(voter.id, voter.host, disables=False)
+        try:
+            journal = server.examine(self._new, voter)
+            if journal.state == "blank":
+                return None
+            if journal.state != "missing" and server.salvage(self._new, voter, target):
+                return trex.verify(target)
+            fetched = (server.fetch_intact(voter.host, path, target) for path in journal.snapshots)
+            return next(filter(None, fetched), None)
+        finally:
+            self._start_if_it_has_data(voter)
+
+    def _update(self, voter: Voter) -> None:
+        """Give a voter its files, and an empty journal if it has lost its own."""
+        server.install_if_needed(voter.host, command="recover")  # 0.14.0 knows no dormancy
+        if self._is_lost(voter):
+            format_voter(self._new, voter)
+        else:
+            sending.update(voter.host, self._new, [machines.Delivery.of(voter)])
+
+    def _add(self, voters: Sequence[Voter]) -> None:
+        rings.take_from(self._voters)
+        checks.require_credentials(voters)
+        for voter in voters:
+            self._update(voter)
+            server.start_voter(voter, restarts=True)
+        deadline = ("--deadline", trex.CHANGE_DEADLINE_S)
+        trex.run(
+            "voters", "add", *(each.address for each in voters), *deadline, config=self._config
+        )
+
+    def _retire(self, voter: Voter) -> None:
+        to_do(
+            f"Add {self._new.voters[voter.id].host} to your monitoring, in place of {voter.host}."
+        )
+        if ssh.is_reachable(voter.host):
+            server.retire(voter.id, [voter.host])
+        else:
+            unit = f"trex-voter@{voter.id}"
+            to_do(f"If {voter.host} comes back, run there: systemctl disable --now {unit}")
+
+
+def _ask() -> None:
+    print("Any later writes will be lost. Type LOST to continue: ", end="", flush=True)
+    if not sys.stdin.isatty() or sys.stdin.readline().strip() != "LOST":
+        raise RepairError(
+            "Nothing was recovered. To continue without a question, add --accept-loss."
+        )

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
 
-from repair import lineage, ssh, trex
+from repair import ssh, trex
 from repair.cluster_file import ClusterFile, Voter
 from repair.console import Refusal, RepairError, is_confirmed, say, short, to_do
 from repair.on_server import followers, journal
@@ -21,9 +21,10 @@ DOWNLOAD_S: Final = 900
 """How long a backup or a snapshot may take to arrive. A hung disk must not block a recovery."""
 
 
-def install_if_needed(host: str) -> None:
-    """Install TRex if it is missing or broken. A server that works keeps its version."""
-    if not take_step(host, journal.is_installed):
+def install_if_needed(host: str, command: str = "run") -> None:
+    """Install TRex if it is missing or broken, or ``trex-voter`` lacks ``command``. Otherwise the
+    server keeps its version."""
+    if not take_step(host, journal.is_installed, command=command):
         if other := other_owner(host):
             raise ssh.OtherClusterError(host, other)
         say(f"Installing TRex on {host}.")
@@ -40,14 +41,14 @@ def owner_of(host: str) -> ssh.Owner:
 def other_owner(host: str) -> ssh.Owner | None:
     """The cluster of ``host``, if steps may not change its machines."""
     found = owner_of(host)
-    return None if found.id in ("", *lineage.accepted()) else found
+    return None if found.id in ("", *ssh.accepted()) else found
 
 
 def refusal_to_take_over(host: str, other: ssh.Owner) -> Refusal:
     """The refusal to change a machine of the cluster ``other``."""
     return Refusal(
         f"takeover{short(other.id)}",
-        f"{other.in_words(host)} If someone has recovered your cluster, your copy of "
+        f"{other.in_words(host)} If someone has replaced your cluster, your copy of "
         "~/trex/cluster is outdated, so get theirs. Continuing takes from that cluster every "
         "machine that this command visits.",
     )
@@ -57,11 +58,11 @@ def objections_to(host: str, cluster: ClusterFile) -> list[Refusal]:
     """Why ``host`` should not be used for ``cluster``. If the operator has overruled that, later
     steps may change the machine."""
     found = owner_of(host)
-    if found.id in ("", *lineage.own()):
+    if found.id in ("", cluster.id):
         return []
     refusal = refusal_to_take_over(host, found)
     if is_confirmed(cluster.id, refusal.kind):
-        lineage.confirmed.add(found.id)
+        ssh.taken_over.add(found.id)
     return [refusal]
 
 
@@ -100,8 +101,7 @@ def fetch_intact(
 
 @dataclass(frozen=True)
 class Journal:
-    """What a voter has on its disk. ``snapshots`` are paths on the server, the oldest first.
-    ``slot`` is the last slot of an intact journal.
+    """What a voter has on its disk. ``snapshots`` are paths on the server, the newest first.
 
     ``state`` is one of:
 
@@ -114,7 +114,6 @@ class Journal:
 
     state: Literal["missing", "unusable", "blank", "running", "intact", "unchecked"]
     snapshots: list[str]
-    slot: int = 0
 
     @property
     def is_lost(self) -> bool:
@@ -150,10 +149,10 @@ def start_voter(voter: Voter, *, restarts: bool = False) -> None:
     take_step(voter.host, voter_steps.start_voter, voter=voter.id, restarts=restarts)
 
 
-def stop_voter(number: int, host: str, *, disables: bool) -> bool:
-    """Stop a voter, permanently if ``disables`` is set. Returns True if it was running."""
+def stop_voter(number: int, host: str, *, disables: bool) -> None:
+    """Stop a voter, permanently if ``disables`` is set."""
     say(f"Stopping voter {number} on {host}.")
-    return bool(take_step(host, voter_steps.stop_voter, voter=number, disables=disables))
+    take_step(host, voter_steps.stop_voter, voter=number, disables=disables)
 
 
 def retire(number: int, hosts: Iterable[str]) -> list[str]:

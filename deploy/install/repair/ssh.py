@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from repair import lineage
+from repair import files
 from repair.console import RepairError, short
 from repair.on_server.entry import HAS_TERMINAL, OTHER_CLUSTER
 from repair.on_server.reply import read_reply
@@ -29,9 +29,9 @@ _MODULES: Final = (
     "reply",
     "aside",
     "journal",
+    "delivery",
     "voter",
     "followers",
-    "delivery",
     "entry",
 )
 """The modules of ``on_server``. Each imports only earlier ones."""
@@ -44,6 +44,14 @@ sys.exit(module.main(*sys.argv[2:]))
 """
 
 Step = Callable[..., object]
+
+taken_over: Final[set[str]] = set()
+"""The other clusters whose machines the operator has agreed to use."""
+
+
+def accepted() -> list[str]:
+    """The ids of the clusters whose servers a step may change."""
+    return [files.cluster_id(), *sorted(taken_over)]
 
 
 @dataclass(frozen=True)
@@ -97,7 +105,7 @@ def _script(step: Step, arguments: dict[str, object]) -> str:
         (f"repair.on_server.{name}", (directory / f"{name}.py").read_text(encoding="utf-8"))
         for name in _MODULES
     ]
-    call = (step.__name__, json.dumps(arguments), json.dumps(lineage.accepted()))
+    call = (step.__name__, json.dumps(arguments), json.dumps(accepted()))
     words = ("python3", "-I", "-c", _LOADER, json.dumps(sources), *call)
     return f"{_NEEDS_PYTHON}; {shlex.join(words)}"
 

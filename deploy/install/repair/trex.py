@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from repair import cluster_file
-from repair.console import RepairError, say
+from repair.console import RepairError
 
 STATUS_DEADLINE_S: Final = 10
 CHANGE_DEADLINE_S: Final = 120
@@ -32,15 +32,15 @@ def _call(
     )
 
 
-def run(*words: object) -> None:
+def run(*words: object, config: Path | None = None) -> None:
     """Run a command on the operator's terminal. Raises :class:`RepairError` if it fails."""
-    if code := _call(words, captures=False).returncode:
+    if code := _call(words, config, captures=False).returncode:
         raise RepairError(f"`trex {words[0]}` exited with {code}. The cause is shown above.")
 
 
-def rows(*words: object, config: Path | None = None) -> list[dict[str, Any]]:
+def rows(*words: object) -> list[dict[str, Any]]:
     """Run a command silently, and return its JSON. Raises :class:`RepairError` if it fails."""
-    ran = _call((*words, "--json"), config, captures=True)
+    ran = _call((*words, "--json"), captures=True)
     if ran.returncode:
         raise RepairError(f"`trex {words[0]} {words[1]}` failed: {ran.stderr.strip()}")
     return list(json.loads(ran.stdout))
@@ -59,13 +59,6 @@ def verify(path: Path) -> Snapshot:
     """Check a file. Raises :class:`RepairError` if it is missing or corrupt."""
     (row,) = rows("snapshot", "verify", path.absolute())
     return Snapshot(path, row["cluster_id"], row["slot"])
-
-
-def save_last_backup(directory: Path, config: Path | None = None) -> None:
-    """Save a backup of a working cluster that is about to be replaced."""
-    target = directory / "last.backup"
-    rows("snapshot", "save", target, "--deadline", CHANGE_DEADLINE_S, config=config)
-    say(f"A last backup of the old cluster is in {target}.")
 
 
 def certificate_states() -> dict[str, str]:

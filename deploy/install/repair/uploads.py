@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from repair import files, lineage, machines, server, ssh
-from repair.cluster_file import ClusterFile
+from repair import files, machines, rings, server, ssh, trex
+from repair.cluster_file import ClusterFile, Voter
 from repair.console import RepairError, refuse_unless_confirmed, say
 from repair.machines import Delivery
 from repair.on_server import delivery
-from repair.on_server.host import cluster_id_in
+from repair.on_server import voter as voter_steps
 from repair.on_server.paths import matching
+from trex_paxos.core.access import revoked_text
 
 
 class _File(NamedTuple):
@@ -23,12 +24,12 @@ class _File(NamedTuple):
     data: bytes
 
 
-def keys_of(name: str) -> list[delivery.Keys]:
-    """Describe the keys in the operator's credentials ``name``, if there are any."""
+def _signing_key_of(name: str) -> list[delivery.Keys]:
+    """Describe the signing key in the operator's credentials ``name``, if there is one."""
     if (keys := delivery.describe_keys(files.CREDENTIALS / name)) is None:
         return []
     issued = []
-    for path in matching(files.CLUSTER / "authority/issued", "*.pem") if keys["signing"] else ():
+    for path in matching(files.CLUSTER / "authority/issued", "*.pem"):
         with suppress(ValueError):
             if (found := delivery.describe_certificate(path)).get("holder") == keys["holder"]:
                 issued.append(found["certificate"])
@@ -56,11 +57,25 @@ def upload(
             ]
             if not any(each.path.startswith(f"credentials/{name}/") for each in sent):
                 raise RepairError(f"{files.CREDENTIALS / name} is empty. Issue it again.")
-            keys += keys_of(name)
+            keys += _signing_key_of(name)
         if with_seed:
             sent.append(_File(files.LIFE_SEED.name, "trex", 0o600, files.LIFE_SEED.read_bytes()))
     except OSError as error:
         raise RepairError(f"Nothing was sent to {host}: {error}") from None
+    _transfer(host, delivery.receive, sent, keys=keys)
+
+
+def recover(voter: Voter, seeds: Sequence[trex.Snapshot], *, accepts_loss: bool) -> None:
+    """Run ``trex-voter recover`` on a stopped voter. Without ``accepts_loss``, it is a dry run."""
+    revoked = revoked_text(rings.authority().revoked()).encode()
+    sent = [_File(f"{voter_steps.SEEDS}/revoked.json", "trex", 0o600, revoked)]
+    for place, seed in enumerate(seeds, 1):
+        name = f"{voter_steps.SEEDS}/{place}-{seed.path.name}"
+        sent.append(_File(name, "trex", 0o600, seed.path.read_bytes()))
+    _transfer(voter.host, voter_steps.recover, sent, voter=voter.id, accepts_loss=accepts_loss)
+
+
+def _transfer(host: str, step: ssh.Step, sent: Sequence[_File], **arguments: object) -> None:
     listed = [
         {
             "path": path,
@@ -72,21 +87,22 @@ def upload(
         for path, user, mode, data in sent
     ]
     data = b"".join(each.data for each in sent)
-    ssh.exchange(host, delivery.receive, {"files": listed, "keys": keys}, data)
+    ssh.exchange(host, step, {"files": listed, **arguments}, data)
 
 
 def send_credentials(wanted: Delivery, cluster: ClusterFile | None = None) -> None:
     """Copy credentials to the machine that the operator has named, with ``cluster`` if given."""
+    rings.take_from(ClusterFile.read().voters.values())
     try:
         upload(wanted.host, cluster, [wanted])
     except ssh.OtherClusterError as error:
         owner = error.owner
         if owner.units or owner.applications:
             refusal = server.refusal_to_take_over(wanted.host, owner)
-            refuse_unless_confirmed(cluster_id_in(files.CLUSTER), [refusal])
+            refuse_unless_confirmed(files.cluster_id(), [refusal])
         else:
             say(f"{owner.in_words(wanted.host)} Continuing, because nothing there uses it.")
-        lineage.confirmed.add(owner.id)
+        ssh.taken_over.add(owner.id)
         upload(wanted.host, cluster, [wanted])
 
 

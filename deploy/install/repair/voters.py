@@ -16,9 +16,15 @@ from repair.cluster_file import ClusterFile, Voter
 from repair.console import Refusal, RepairError, refuse_unless_confirmed, say, to_do
 from repair.formatting import format_voter
 from repair.on_server.paths import exists
-from repair.plans import ADDED, Added
 
 FEWEST_VOTERS: Final = 3
+
+
+@dataclass
+class Added:
+    """The machines whose voters have joined, until every machine has the new cluster file."""
+
+    hosts: list[str]
 
 
 @dataclass
@@ -142,7 +148,7 @@ def add_voters(hosts: Sequence[str], *, asks: bool) -> None:
     cluster = draft = ClusterFile.read()
     hosts = list(dict.fromkeys(hosts))
     present = {voter.host for voter in cluster.voters.values()}
-    unfinished = files.load_plan(ADDED, Added) or Added([])
+    unfinished = files.load_plan(sending.ADDED, Added) or Added([])
     for host in hosts:
         if host not in unfinished.hosts and not files.load_plan(f"add-{host}", Addition):
             checks.require_no_voter(cluster, host)
@@ -180,7 +186,7 @@ def add_voters(hosts: Sequence[str], *, asks: bool) -> None:
     if joining:
         addresses = (voter.address for voter, _ in joining)
         trex.run("voters", "add", *addresses, "--deadline", trex.CHANGE_DEADLINE_S)
-    files.save_plan(ADDED, Added(list(dict.fromkeys((*unfinished.hosts, *hosts)))))
+    files.save_plan(sending.ADDED, Added(list(dict.fromkeys((*unfinished.hosts, *hosts)))))
     draft.save()
     for host in hosts:
         files.drop_plan(f"add-{host}")

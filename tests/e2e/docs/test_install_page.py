@@ -39,6 +39,23 @@ def check_all_units_run_as_their_users(machines):
     machines.output("app1", "trex snapshot verify /var/lib/trex-backup/trex-*.backup")
 
 
+def check_voters_and_listeners_serve_metrics(machines):
+    for target, name in (
+        ("trex1:9080", "voter"),
+        ("trex5:9080", "voter"),
+        ("app1:9081", "listener"),
+    ):
+        get = f"import urllib.request as r; print(r.urlopen('http://{target}/metrics').read())"
+        assert f"trex_{name}_" in machines.output(OWN, f'python3 -c "{get}"')
+
+
+def check_every_block_can_be_repeated(machines):
+    machines.output("trex1", "systemctl disable --now trex-voter@1")  # as if its start had failed
+    shown = machines.output(OWN, "\n".join(INSTALL))
+    assert "cart-7 is served by shop/one" in shown, shown
+    until(lambda: [row["problems"] for row in status(machines)] == [[]] * 5, 120)
+
+
 def check_systemd_accepts_the_units(machines):
     if not shutil.which("systemd-analyze", path="/usr/bin"):
         pytest.skip("all else has passed, but systemd-analyze is not installed")
@@ -153,6 +170,8 @@ def test_the_page_is_pasted_into_empty_machines(tmp_path):
         print(shown := machines.output(OWN, "\n".join(["set -e", *INSTALL])))
         assert "cart-7 is served by shop/one" in shown
         check_all_units_run_as_their_users(machines)
+        check_voters_and_listeners_serve_metrics(machines)
+        check_every_block_can_be_repeated(machines)
         check_each_user_can_read_only_its_own_key_and_no_server_has_the_authority(machines)
         check_sql_finds_the_listener_of_a_unit_and_of_no_other_cluster(machines)
         check_a_renewed_certificate_is_sent_to_a_running_voter(machines)

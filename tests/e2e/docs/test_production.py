@@ -128,17 +128,19 @@ def test_the_script_refuses_a_bad_count(words, tmp_path):
 @pytest.mark.parametrize("verified", [True, False])
 def test_only_a_verified_backup_replaces_others_even_if_the_clock_was_set_back(verified, tmp_path):
     trex, folder = tmp_path / "trex", tmp_path / "all backups"
-    trex.write_text(f'#!/bin/sh\n[ "$2" = save ] || exit {0 if verified else 3}\necho new > "$3"\n')
+    trex.write_text(
+        f'#!/bin/sh\n[ "$2" = save ] || exit {0 if verified else 3}\necho "$NEW" > "$3"\n'
+    )
     trex.chmod(0o755)
     folder.mkdir()
     kept = ["trex-99990101T000000Z.backup", "trex-mine.backup"]
     for name in kept:
         (folder / name).write_text("old\n")
-    environment = {"PATH": f"{tmp_path}:{PATH}"}
+    environment = {"PATH": f"{tmp_path}:{PATH}", "NEW": "new, with a slot"}
     done = finished([BACKUP / "trex-backup", folder, "1"], env=environment)
     assert done.returncode == (0 if verified else 3)
     left = [path.read_text() for path in sorted(folder.glob("trex-*"))]
-    assert left == ["new\n" if verified else "old\n", "old\n"]
+    assert left == ["new, with a slot\n" if verified else "old\n", "old\n"]
 
 
 FULL = """#!/bin/sh

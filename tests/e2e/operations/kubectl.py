@@ -84,21 +84,18 @@ class Kubectl:
         match words[2:]:
             case ["get", "configmap", "trex-cluster", "-o", r"jsonpath={.data.cluster\.toml}"]:
                 return f"cat {self.objects}/trex-cluster/cluster.toml"
-            case ["get", "configmap", name, "--ignore-not-found", "-o", "name"]:
-                return f"[ ! -e {self.objects}/{name} ] || echo {name}"
-            case ["get", "secret", name, "-o", r"jsonpath={.data.keys\.toml}"]:
-                return f"base64 -w 0 {self.objects}/{name}/keys.toml"
-            case ["get", "statefulset", "trex", "-o", "jsonpath={.status.readyReplicas}"]:
-                return f"echo {sum(not self.cluster.why_not_ready(pod) for pod in PODS) or ''}"
-            case ["get", "statefulset", "trex", "-o", path] if "volumes[*].name" in path:
-                return "echo " + " ".join(each["name"] for each in pods.spec_of(PODS[0])["volumes"])
+            case ["get", "configmap", name, "--ignore-not-found", "-o", "jsonpath={.data.hold}"]:
+                return f"[ ! -e {self.objects}/{name} ] || cat {self.objects}/{name}/hold"
+            case ["patch", "secret", name, "--patch-file=/dev/stdin"]:
+                return f"""jq -r '.data["keys.toml"]' | base64 -d > objects/{name}/keys.toml"""
             case ["get", "secrets", "-o", "name"]:
                 found = (each.parent.name for each in self.objects.glob("*/*.pem"))
                 return "printf 'secret/%s\\n' " + " ".join(sorted(set(found)))
             case ["get", "pvc", name, "--ignore-not-found", "-o", "name"]:
                 return f"[ ! -e {self.cluster.place}/claims/{name} ] || echo {name}"
-            case ["create", "configmap", name, "--from-literal=hold=yes", "--dry-run=client", *_]:
-                return f"echo 'mkdir -p objects/{name}; echo yes > objects/{name}/hold'"
+            case ["create", "configmap", "trex-hold", literal, "--dry-run=client", *_]:
+                write = f"printf {literal.rpartition('=')[2]} > objects/trex-hold/hold"
+                return f"echo 'mkdir -p objects/trex-hold; {write}'"
             case ["create", *_, "--dry-run=client", "-o", "yaml"]:
                 # The "manifest" is a script that moves the object into place.
                 create = f"{KUBECTL}{shlex.join(['kubectl', *words])}".replace("objects/", "draft/")
@@ -111,14 +108,10 @@ class Kubectl:
                 shutil.rmtree(self.objects / name, ignore_errors=True)
             case ["delete", "pod", "-l", "app=trex,part=voter", *_]:
                 self.recreate_voters()
-            case ["delete", "pod", "-l", "app=trex,part=listener"]:
+            case ["delete", "pod", "-l", "app=trex,part in (listener,admin)"]:
                 self.cluster.pods[LISTENER].kill()
                 self.cluster.start(LISTENER)
-            case ["annotate", "pod", "-l", "app=trex,part=admin", "--overwrite", _]:
-                self.cluster.create(pods.ADMIN)  # the kubelet refreshes the pod's files
-            case ["rollout", "status", "statefulset/trex", *_]:
-                for pod in PODS:
-                    self.cluster.until_ready(pod)
+                self.cluster.create(pods.ADMIN)
             case ["rollout", "status", target, *_] | ["delete", target, *_]:
                 assert target == f"deploy/{READER}", words
             case ["exec", *rest]:
@@ -130,15 +123,12 @@ class Kubectl:
     def _exec(self, words: list[str]) -> str:
         options, command = words[: words.index("--")], words[words.index("--") + 1 :]
         redirect = "" if "-i" in options else " < /dev/null"
-        if options == [f"deploy/{READER}"]:
-            return shlex.join(self.cluster.inside(READER, command)) + redirect
+        if options[0].startswith("deploy/"):
+            return shlex.join(self.cluster.inside(options[0].partition("/")[2], command)) + redirect
         pod, *container = (each for each in options if each != "-i")
-        if container == ["-c", "voter"]:
-            is_running = self.cluster.pods[pod].running
-            return (
-                shlex.join(self.cluster.inside(pod, command)) + redirect if is_running else "false"
-            )
-        assert container == ["-c", "format"] and self.held[pod].running, words
+        assert container == ["-c", "format"], words
+        if pod not in self.held:
+            return "echo 'container not found' >&2; exit 1"
         return shlex.join(self.cluster.inside(pod, command, "initContainers")) + redirect
 
     def recreate_voters(self) -> None:

@@ -114,7 +114,7 @@ def test_the_admin_pod_and_the_listener_work_as_the_guide_says(cluster):
 
     if cluster.execute("command -v node || true"):
         program = (
-            f'import {{ Listener }} from "{ROOT}/examples/http/trex.mjs";'
+            f'import {{ Listener }} from "{ROOT}/sdk/javascript/trex.mjs";'
             'const near = new Listener("https://trex-listener.trex:8270", process.argv[1]);'
             'console.log(await near.ask("GET", "/v1/config/colour?read=linearizable"));'
         )

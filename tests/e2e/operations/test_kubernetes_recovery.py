@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import shlex
 import shutil
 
@@ -13,7 +12,6 @@ import pytest
 from tests.e2e.operations.kubectl import Kubectl
 from tests.e2e.operations.pods import (
     DEADLINE_S,
-    KUBECTL,
     LISTENER,
     PODS,
     READER,
@@ -22,10 +20,12 @@ from tests.e2e.operations.pods import (
     documents,
 )
 from tests.e2e.operations.test_kubernetes import cluster, recipe  # noqa: F401 - a fixture
+from tests.helpers.waiting import until
 
 SURVIVORS, RESTORE = recipe("k8s survivors"), recipe("k8s backup")
-FETCH, RESTART_LISTENERS = recipe("k8s fetch"), recipe("part=listener")
-CANCEL = recipe("k8s cancel")
+FETCH, CANCEL, STOLEN = recipe("k8s fetch"), recipe("k8s cancel"), recipe("k8s switch-over")
+UNASKED = f"{SURVIVORS} --accept-loss"
+WORKS = "The cluster works, so no data was changed"
 PATIENT = f"export TREX_DEADLINE={DEADLINE_S}; "
 HOURLY = "trex-20270101T000000Z.backup"
 
@@ -44,25 +44,20 @@ def kubectl(cluster):  # noqa: F811
     made.stop_voters()
 
 
-def succeed(kubectl, block):
-    code, output = kubectl.run(block)
+def succeed(kubectl, block, typed=None):
+    code, output = kubectl.run(block, typed)
     assert code == 0, output
     return output
 
 
-def refusal(kubectl, block):
-    code, output = kubectl.run(block)
+def refusal(kubectl, block, typed=None):
+    code, output = kubectl.run(block, typed)
     assert code == 1, output
     return output
 
 
-def confirmed(kubectl, block):
-    """The command that ``block`` prints when it asks for a confirmation."""
-    return re.search("To continue, run: (CONFIRM=.*)", refusal(kubectl, block))[1]
-
-
 def admin(kubectl, script):
-    """Run ``script`` in the admin pod, whose files change only if a recovery refreshes them."""
+    """Run ``script`` in the admin pod."""
     return kubectl.cluster.execute(PATIENT + script)
 
 
@@ -86,163 +81,153 @@ def files_in(directory):
     return {each.relative_to(directory): each.read_bytes() for each in found}
 
 
+def slot_of(kubectl, key):
+    return json.loads(admin(kubectl, f"trex config get {key} --json"))[0]["slot"]
+
+
+def colour_at_the_listener(kubectl):
+    pods = kubectl.cluster
+    pods.until_ready(LISTENER)
+    resolve = f"--resolve trex-listener.trex:8270:{pods.addresses[LISTENER]} --noproxy '*'"
+    read = (
+        f"rm -rf app; cp -r k8s/credentials/admin app; {recipe('curl')} {resolve} --fail --retry 30"
+    )
+    return json.loads(pods.follow(read))["value"]
+
+
+def save_hourly(kubectl):
+    pods = kubectl.cluster
+    admin(kubectl, "trex snapshot save saved")
+    pods.create(READER)
+    return shutil.copy(
+        next(pods.place.glob("pod-*/*/saved")), pods.place / "claims/trex-backup" / HOURLY
+    )
+
+
+def kill_after(kubectl, text):
+    """Let the connection break just after the first request with ``text`` has taken effect."""
+
+    def interfere(words):
+        if text not in " ".join(words):
+            return None
+        kubectl.interfere = lambda _: None
+        return f"({kubectl.reply_to(words)}); kill -KILL 0"
+
+    kubectl.interfere = interfere
+
+
 @pytest.mark.e2e
 @pytest.mark.full
-@pytest.mark.timeout(900)
-def test_a_lost_majority_is_recovered_although_every_step_is_interrupted(kubectl):
-    pods, claims = kubectl.cluster, kubectl.cluster.place / "claims"
-    assert "majority of the voters is ready" in refusal(kubectl, SURVIVORS)
+@pytest.mark.timeout(1800)
+def test_a_lost_majority_is_recovered_despite_second_thoughts_and_interruptions(kubectl):
+    pods = kubectl.cluster
+    assert WORKS in refusal(kubectl, SURVIVORS)
+    kubectl.stop_voters()
+    assert "majority of the voters has its data" in refusal(kubectl, UNASKED)
     lose(kubectl, "trex-0")  # so that voter 3 must store the next writes
     admin(kubectl, "trex config put size 1")
     before = token(kubectl)
     lose(kubectl, "trex-1")
-    pods.until_ready("trex-2", ready=False)
-    command = confirmed(kubectl, SURVIVORS)
-    assert pods.pods["trex-2"].running, "nothing stops without a confirmation"
-    authority = files_in(pods.place / "k8s" / "authority")
 
-    output = refusal(kubectl, command)
-    assert "--accept-loss" in output and "go back to the old cluster" in output
-    succeed(kubectl, re.search("instead, run: (.*)", output)[1])
+    output = refusal(kubectl, SURVIVORS, typed="no\n")
+    assert "Type LOST" in output and pods.pods["trex-2"].running and not kubectl.held
+    kubectl.interfere = lambda words: "exit 1" if "salvage" in " ".join(words) else None
+    assert "could not be fetched" in refusal(kubectl, UNASKED)
+    kill_after(kubectl, "salvage")
+    assert kubectl.run(UNASKED)[0] == -9 and kubectl.held
+    succeed(kubectl, CANCEL)
     assert pods.pods["trex-2"].running
 
-    # The recovery is interrupted when only the start of the new voters is left, and is cancelled.
-    objects = files_in(pods.place / "objects")
-    kubectl.interfere = lambda words: "exit 1" if words[2:4] == ["delete", "configmap"] else None
-    assert "go back to the old cluster" in refusal(kubectl, f"{command} --accept-loss")
-    kubectl.interfere = lambda _: None
-    succeed(kubectl, CANCEL)
-    assert pods.pods["trex-2"].running and files_in(pods.place / "objects") == objects
-    assert files_in(pods.place / "k8s" / "authority") == authority
-    pods.pods["trex-2"].kill()
-    journal = files_in(claims / "trex-2" / "voter-3")
-
-    seen = set()
-
-    def interrupt_once(words):
-        """The connection breaks just after each distinct request has taken effect."""
-        step = (*words, (pods.place / "objects" / "trex-hold").exists())
-        if step in seen or {"get", "test", "create", "voter"} & set(words):  # these change nothing
-            return None
-        seen.add(step)
-        return f"({kubectl.reply_to(words)}); kill -KILL 0"
-
-    kubectl.interfere = interrupt_once
-    for _ in range(50):
-        code, output = kubectl.run(f"{command} --accept-loss")
-        if code == 0:
-            break
-        assert code == -9, output
-    assert code == 0 and len(seen) > 10, output
-    assert keys(kubectl) == {"colour": "green", "size": "1"}
-    assert token(kubectl) > before
-    assert [files_in(each) for each in claims.glob("*/old-*-voter-*")] == [journal]
-    assert [files_in(each) for each in pods.place.glob("k8s-old-*/cluster/authority")] == [
-        authority
-    ]
-
-    admin(kubectl, "trex config put size 2")
-    assert "already been replaced" in succeed(kubectl, command)
-    assert "nothing to cancel" in refusal(kubectl, CANCEL)
-    for pod in PODS:  # a new manifest restarts the voters in turn
-        shutil.copy(pods.place / "k8s" / "life.seed", claims / pod)
-        assert pods.pods[pod].terminate() == 0
-        pods.start(pod)
+    for text in ("--accept-loss", "trex-voter format", "delete configmap"):
+        kill_after(kubectl, text)
+        assert kubectl.run(UNASKED)[0] == -9
+    succeed(kubectl, SURVIVORS, typed="LOST\n")
+    assert keys(kubectl) == {"colour": "green", "size": "1"} and token(kubectl) > before
+    for pod in PODS:
         pods.until_ready(pod)
-    assert keys(kubectl)["size"] == "2" and len(list(claims.glob("*/old-*-voter-*"))) == 1
+
+    slot = slot_of(kubectl, "size")
+    assert WORKS in refusal(kubectl, UNASKED)
+    admin(kubectl, "trex voters remove 1")
+    assert WORKS in succeed(kubectl, UNASKED)
+    pods.until_ready("trex-0")
+    assert slot_of(kubectl, "size") == slot
 
 
 @pytest.mark.e2e
 @pytest.mark.full
-@pytest.mark.timeout(900)
-def test_one_backup_is_restored_repeatedly_and_no_fencing_token_repeats(kubectl):
-    pods, claims = kubectl.cluster, kubectl.cluster.place / "claims"
+@pytest.mark.timeout(1800)
+def test_a_listener_follows_the_restore_of_a_backup_and_no_fencing_token_repeats(kubectl):
+    pods = kubectl.cluster
     pods.start(LISTENER)
-    for name in ("backup", "elsewhere"):
-        pods.follow(f"trex cert issue --config k8s/cluster.toml --role admin {name}")
-    secret = "secret generic trex-backup --from-file=k8s/credentials/backup"
-    pods.follow(f"{KUBECTL}kubectl -n trex create {secret}")
-    admin(kubectl, "trex snapshot save saved")
-    pods.create(READER)
-    shutil.copy(next(pods.place.glob("pod-*/*/saved")), claims / "trex-backup" / HOURLY)
+    backup = shutil.move(save_hourly(kubectl), pods.place / "Monday's $backup")
+    admin(kubectl, "trex config put colour blue")
+    save_hourly(kubectl)
     admin(kubectl, "trex config put colour red")
-    tokens = [token(kubectl)]
-    restore = f"{FETCH}\n{RESTORE}"
-    first = confirmed(kubectl, restore)
-
-    shutil.move(pods.place / "k8s", pods.place / "mine")
-    pods.follow("trex init k8s --voters 3")
-    assert "different clusters" in refusal(kubectl, first)
-    shutil.rmtree(pods.place / "k8s")
-    shutil.move(pods.place / "mine", pods.place / "k8s")
-
-    kubectl.interfere = lambda words: "exit 1" if "salvage" in " ".join(words) else None
-    assert "could not be fetched" in refusal(kubectl, first)
-    kubectl.interfere = lambda words: "exit 1" if "replace" in words else None
-    assert "repeat the same command" in refusal(kubectl, first)
-    assert "Another recovery is unfinished" in refusal(kubectl, SURVIVORS)
-    kubectl.interfere = lambda _: None
-    output = succeed(kubectl, first)
-    assert re.findall("There is no Secret (.*).", output) == ["trex-elsewhere"]
-    assert "Move the old backups" not in output
-    assert keys(kubectl) == {"colour": "green"}
-    tokens.append(token(kubectl))
-    assert len(list(claims.glob("*/old-*-voter-*"))) == len(PODS)
-    assert [each.parent.name[:4] for each in claims.rglob(HOURLY)] == ["old-"]
-    pods.follow("cmp objects/trex-backup/node.pem k8s/credentials/backup/node.pem")
-
-    succeed(kubectl, RESTART_LISTENERS)
-    pods.until_ready(LISTENER)
-    resolve = f"--resolve trex-listener.trex:8270:{pods.addresses[LISTENER]} --noproxy '*'"
-    read = f"cp -r k8s/credentials/admin app; {recipe('curl')} {resolve} --fail --retry 30"
-    assert json.loads(pods.follow(read))["value"] == "green"
+    before, old_keys = token(kubectl), files_in(pods.place / "objects/trex-voter-1")
+    restore = f"BACKUP={shlex.quote(str(backup))}; {RESTORE}"
+    assert WORKS in refusal(kubectl, f"{FETCH}\n{RESTORE}")
+    assert colour_at_the_listener(kubectl) == "red"
 
     lose(kubectl, *PODS)
-    assert "No voter has usable data" in refusal(kubectl, confirmed(kubectl, SURVIVORS))
-    backup = shutil.copy(pods.place / HOURLY, pods.place / "Monday's $backup")
-    restore = f"BACKUP={shlex.quote(str(backup))}; {RESTORE}"
-    succeed(kubectl, confirmed(kubectl, restore))
-    tokens.append(token(kubectl))
-    (pods.place / "k8s" / "life.seed").unlink()  # only the voters know of the earlier restores now
-    succeed(kubectl, confirmed(kubectl, restore))
-    tokens.append(token(kubectl))
-    assert tokens == sorted(set(tokens))
-    admin(kubectl, "trex config put colour blue")
-    assert "already been replaced" in succeed(kubectl, first)
-    assert keys(kubectl) == {"colour": "blue"}
+    shutil.move(pods.place / "k8s", pods.place / "mine")
+    pods.follow("trex init k8s --voters 3")
+    assert "different clusters" in refusal(kubectl, restore)
+    shutil.rmtree(pods.place / "k8s")
+    shutil.move(pods.place / "mine", pods.place / "k8s")
+    (unfinished := pods.place / "k8s-old-20270101T000000Z-ab" / "new").mkdir(parents=True)
+    assert "0.14.0 or earlier is unfinished" in refusal(kubectl, restore)
+    unfinished.rmdir()
+
+    succeed(kubectl, restore, typed="LOST\n")
+    assert keys(kubectl) == {"colour": "blue"} and token(kubectl) > before
+    assert files_in(pods.place / "objects/trex-voter-1") != old_keys
+    admin(kubectl, "trex config put colour white")
+    until(lambda: colour_at_the_listener(kubectl) == "white", DEADLINE_S)
+    assert WORKS in refusal(kubectl, f"{restore} --accept-loss")
+    assert keys(kubectl) == {"colour": "white"}
 
 
 @pytest.mark.e2e
 @pytest.mark.full
-@pytest.mark.timeout(900)
-def test_a_corrupt_journal_and_a_newly_formatted_volume_do_not_count_as_survivors(kubectl):
+@pytest.mark.timeout(1800)
+def test_a_snapshot_survives_a_corrupt_journal_and_a_colleague_takes_the_volumes_over(kubectl):
     pods = kubectl.cluster
     lose(kubectl, "trex-0")
-    admin(kubectl, "trex config put size 1; trex snapshot save saved")  # a voter saves one too
-    pods.allow_format("trex-0")
-    pods.start("trex-0")
+    admin(kubectl, "trex config put size 1; trex snapshot --voter 2")
     kubectl.stop_voters()
-    home = next(pods.place.glob("claims/*/*/snapshots/*.snapshot")).parents[1]
-    for segment in home.rglob("*.journal"):
+    lose(kubectl, "trex-2")
+    for segment in pods.place.glob("claims/trex-1/voter-2/journal/*.journal"):
         segment.write_bytes(b"\xff" * 4096)
 
-    command = confirmed(kubectl, SURVIVORS)
-    file = pods.place / "k8s" / "cluster.toml"
-    text = file.read_text()
-    file.write_text(text[: text.rindex("[[voters]]")])
-    assert "list different voters" in refusal(kubectl, command)
-    file.write_text(text)
-    (older := pods.place / "bin" / "trex").write_text("#!/bin/sh\nexit 2\n")
-    older.chmod(0o755)
-    assert "too old for this script" in refusal(kubectl, command)
-    older.unlink()
-    assert not kubectl.held
+    def colleague_holds(words):
+        if "--accept-loss" in words:
+            (kubectl.objects / "trex-hold/hold").write_text("theirs")
+            kubectl.recreate_voters()
 
-    output = refusal(kubectl, command)
-    assert f"without the data of voter {home.name[-1]}" in output and "--accept-loss" in output
-    code, output = kubectl.run(command, typed="\n")
-    assert code == 1 and "Type LOST" in output and "go back to the old cluster" in output, output
-    code, output = kubectl.run(command, typed="LOST\n")
-    assert code == 0 and "ARE LOST" in output and "Revocations were taken" in output, output
-    assert "trex-voter format" not in output and "--after-slot" not in output, output
+    kubectl.interfere = colleague_holds
+    assert "Someone else is working" in refusal(kubectl, UNASKED) and kubectl.held
+    kubectl.interfere = lambda _: None
+    succeed(kubectl, UNASKED)
     assert keys(kubectl) == {"colour": "green", "size": "1"}
+    assert len(list(pods.place.glob("claims/trex-1/old-*/journal"))) == 1
+
+
+@pytest.mark.e2e
+@pytest.mark.full
+@pytest.mark.timeout(1800)
+def test_a_stolen_authority_is_replaced(kubectl):
+    pods = kubectl.cluster
+    pods.start(LISTENER)
+    before, backup = token(kubectl), save_hourly(kubectl)
+    _, switch_over, restart = STOLEN.splitlines()
+    kill_after(kubectl, "replace -f")
+    assert kubectl.run(f"BACKUP={backup}\n{STOLEN}")[0] == -9
+    succeed(kubectl, f"{switch_over}\n{restart}")
+    assert token(kubectl) > before and colour_at_the_listener(kubectl) == "green"
+    pods.follow("cmp objects/trex-admin/ca.pem k8s/authority/ca.pem")
+
+    admin(kubectl, "trex config put colour blue")
+    succeed(kubectl, switch_over)
+    assert "different clusters" in refusal(kubectl, UNASKED.replace("k8s", "stolen"))
+    assert keys(kubectl) == {"colour": "blue"}

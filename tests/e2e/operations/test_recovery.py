@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 
 import anyio
+import pytest
 
 from tests.e2e.harness import Ledger, config_of, kill_all, missing, write_for_ever
 from tests.e2e.runbooks import by_hand
@@ -157,3 +158,24 @@ async def test_two_survivors_of_five_are_put_together(tmp_path: Path):
     assert kept["late"][1] > LIFE_SLOTS
     assert len(ledger.acknowledged) >= 100
     assert missing(ledger, kept) == {}
+
+
+@pytest.mark.full
+def test_a_lost_majority_is_recovered_by_hand(tmp_path: Path):
+    with LocalCluster(tmp_path, 3) as cluster:
+        run = partial(run_block, cwd=tmp_path, PATH=PATH, **cluster.environment)
+        cluster.start_voters()
+        run(f"trex config put colour green --deadline {SOON_S}")
+        kill_all([cluster.voter(2)])  # so that voter 1 must store the next write
+        run(f"trex config put size 1 --deadline {SOON_S}")
+        kill_all([cluster.voter(1), cluster.voter(3)])
+        run("rm -r voter-2 voter-3")
+        add = by_hand.ADD_MAJORITY
+        for voter, printed in ((2, "10.0.0.12:7404"), (3, "10.0.0.13:7407")):
+            entry = config_of(cluster).voter(voter)
+            add = add.replace(printed, f"{entry.host}:{entry.client_port}")
+        run(f"{by_hand.RECOVER}trex-voter format --id 2; trex-voter format --id 3")
+        cluster.start_voters()
+        run(f"export TREX_DEADLINE={SOON_S}; {add}trex snapshot save after.backup")
+    rows = rows_of(tmp_path / "after.backup")
+    assert (rows["colour"][0], rows["size"][0]) == ("green", "1") and rows["size"][1] > LIFE_SLOTS

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import re
+
 from tests.e2e.runbooks.operating import blocks_in, quoted_in, section
 
 (BACKUP,) = blocks_in(section("recovery.md", "Make a backup"))
 _RECOVERING = section("recovery.md", "Recover by hand")
-_SALVAGE, INIT, _FORMAT = blocks_in(_RECOVERING)
-(TEST_COPY,) = (each for each in quoted_in(_RECOVERING) if each.startswith("trex init copy"))
+RECOVER, ADD_MAJORITY = blocks_in(_RECOVERING)[:2]
+(_SALVAGE,) = re.findall(r"`(trex-voter salvage [^`]+)`", _RECOVERING)
+_CREATING = section("recovery.md", "Create a new cluster by hand")
+INIT, _FORMAT = blocks_in(_CREATING)
+(TEST_COPY,) = (each for each in quoted_in(_CREATING) if each.startswith("trex init copy"))
 
 _CHANGING = section("changing-voters.md", "Change the voters by hand")
 REPLACE, _ADD = blocks_in(_CHANGING)
@@ -17,7 +22,9 @@ REPLACE, _ADD = blocks_in(_CHANGING)
 
 def salvage(*voters: int) -> str:
     """The page's line for voter 2, repeated for each of ``voters``."""
-    return "".join(_SALVAGE.replace("2", str(voter)) for voter in voters)
+    return "".join(
+        f"{_SALVAGE}\n".replace("FILE", "2.seed").replace("2", str(voter)) for voter in voters
+    )
 
 
 def start(directory: str) -> str:

@@ -3,11 +3,11 @@
 from tests.mutants.tree import one
 
 REPAIR = "deploy/install/repair"
-REMAINS = f"{REPAIR}/remains.py"
+RINGS = f"{REPAIR}/rings.py"
 DELIVERY = f"{REPAIR}/on_server/delivery.py"
 TEST = "deploy/test_repair.py::test_"
 STEPS = "deploy/test_repair_steps.py::test_"
-POLICY = "deploy/test_recovery_policy.py::test_both_recoveries_refuse_and_choose_data_alike"
+ROTATION = f"{STEPS}an_older_copy_takes_the_keys_from_the_voters_at_each_step_of_a_rotation"
 
 MUTANTS = (
     one(
@@ -27,36 +27,20 @@ MUTANTS = (
         f"{TEST}a_confirmation_counts_only_for_its_own_cluster_and_kinds",
     ),
     one(
-        "repair-intact-majority",
-        "no new cluster is made while a majority has its journals",
-        REMAINS,
-        "if not remains.is_majority(survivors := remains.survivors):",
-        "if True:",
-        f"{TEST}no_new_cluster_is_made_while_a_majority_has_its_journals",
+        "repair-old-plan",
+        "a recovery that 0.14.0 left unfinished is refused",
+        f"{REPAIR}/__main__.py",
+        "        files.refuse_old_plan()\n",
+        "",
+        f"{TEST}a_recovery_that_0_14_0_left_unfinished_is_refused_and_left_alone",
     ),
     one(
-        "repair-survivors-ignored",
-        "a backup is not restored while a voter has its journal",
-        f"{REPAIR}/restore.py",
-        "if left.survivors:",
-        "if False:",
-        f"{TEST}a_backup_is_not_restored_while_a_voter_has_newer_data",
-    ),
-    one(
-        "repair-two-clusters",
-        "an unreachable majority needs a confirmation",
-        REMAINS,
-        "if not remains.is_majority(unreachable):",
-        "if True:",
-        f"{TEST}an_unreachable_majority_may_be_a_second_cluster",
-    ),
-    one(
-        "repair-foreign-backup",
-        "another cluster's backup needs a confirmation",
-        REMAINS,
-        "if each.cluster_id and each.cluster_id not in lineage.own()",
-        "if False",
-        f"{POLICY}[staging's backup-over_ssh]",
+        "repair-backup-by-name",
+        "the newest backup is the one with the highest slot",
+        f"{REPAIR}/on_server/followers.py",
+        "(_slot(path), path.name)",
+        "path.name",
+        "deploy/test_hourly_backups.py::test_the_intact_backup_with_the_highest_slot_is_fetched",
     ),
     one(
         "repair-foreign-machine",
@@ -68,19 +52,27 @@ MUTANTS = (
     ),
     one(
         "repair-earlier-keys",
-        "a server rejects keys from an earlier step of a rotation",
-        DELIVERY,
-        "if _phase(ours) < _phase(theirs):",
-        "if _phase(ours)[0] < _phase(theirs)[0]:",
-        f"{STEPS}no_earlier_step_of_a_rotation_replaces_a_later_one",
+        "keys from an earlier step of a rotation replace none from a later step",
+        RINGS,
+        "return max(ring.epochs), ring.first.epoch, min(ring.epochs)",
+        "return max(ring.epochs), 0, 0",
+        ROTATION,
     ),
     one(
         "repair-other-key",
-        "a server rejects another key under the same number",
+        "at the same step of a rotation, the voters' keys win",
+        RINGS,
+        "[*filter(None, pool.map(_keys_on, voters)), *ours]",
+        "[*ours, *filter(None, pool.map(_keys_on, voters))]",
+        ROTATION,
+    ),
+    one(
+        "repair-foreign-keys",
+        "the keys of another cluster are not taken",
         DELIVERY,
-        "if dict(theirs).get(number, secret) != secret:",
-        "if False:",
-        f"{STEPS}no_earlier_step_of_a_rotation_replaces_a_later_one",
+        """.get("cluster") == cluster_id""",
+        """.get("cluster")""",
+        f"{STEPS}the_keys_of_another_cluster_are_not_taken",
     ),
     one(
         "repair-altered-upload",

@@ -1,4 +1,4 @@
-"""Receiving files, and rejecting credentials from an outdated copy of the cluster's directory."""
+"""Receiving files, and comparing keys with those of the operator, whose copy may be outdated."""
 
 from __future__ import annotations
 
@@ -17,11 +17,10 @@ from repair.on_server.host import ETC, StepError, sync
 from repair.on_server.paths import matching
 
 Keys = dict[str, Any]
-"""A description of one credentials directory, with digests in place of the secrets:
+"""A description of a voter's credentials, with digests in place of the secrets:
 
 - ``cluster``, ``holder``, ``certificate``: the certificate's cluster id, name and digest.
-- ``rings``: for the voter key and the stream key, the number and digest of each key, in order.
-- ``signing``: the digest of a voter's signing key.
+- ``signing``: the digest of the signing key.
 - ``issued``: only from the operator, the digests of all certificates that the holder has had.
 """
 
@@ -42,63 +41,46 @@ def describe_certificate(path: Path) -> Keys:
 
 
 def describe_keys(directory: Path) -> Keys | None:
-    """Describe a credentials directory. None if it has no keys, or they are corrupt."""
+    """Describe a credentials directory. None if it has no signing key, or is corrupt."""
     try:
-        keys = tomllib.loads((directory / "keys.toml").read_text(encoding="utf-8"))
+        signing = tomllib.loads((directory / "keys.toml").read_text(encoding="utf-8"))["signing"]
         certificate = describe_certificate(directory / "node.pem")
-        rings = {
-            ring: [[each["epoch"], digest(each["secret"].encode())] for each in keys[ring]]
-            for ring in ("voter", "stream")
-            if keys.get(ring)
-        }
     except (OSError, ValueError, KeyError):
         return None
-    signing = digest(keys["signing"].encode()) if "signing" in keys else ""
-    return {**certificate, "rings": rings, "signing": signing} if certificate else None
+    return {**certificate, "signing": digest(signing.encode())} if certificate else None
 
 
-def _phase(ring: list[Any]) -> tuple[int, int, int]:
-    """Sorts the steps of rotations, whose keys are numbered [1], [1, 2], [2, 1], [2] and so on."""
-    numbers = [number for number, _ in ring]
-    return max(numbers), numbers[0], min(numbers)
+def read_keys(name: str, cluster_id: str) -> str:
+    """The keys in the voter's credentials ``name``. Empty unless they are of this cluster."""
+    directory = ETC / "credentials" / name
+    is_ours = (describe_keys(directory) or {}).get("cluster") == cluster_id
+    return (directory / "keys.toml").read_text(encoding="utf-8") if is_ours else ""
 
 
-def _why_outdated(sent: Keys, held: Keys) -> str:
-    for ring in sorted(sent["rings"].keys() & held["rings"].keys()):
-        ours, theirs = sent["rings"][ring], held["rings"][ring]
-        if _phase(ours) < _phase(theirs):
-            return f"a {ring} key from a later step of a rotation"
-        for number, secret in ours:
-            if dict(theirs).get(number, secret) != secret:
-                return f"another {ring} key with the number {number}"
-    # Signing keys have no numbers. A copy that has replaced one also knows the earlier certificate.
-    is_replaced = sent["holder"] == held["holder"] and sent["signing"] != held["signing"]
-    if is_replaced and sent["issued"] and held["certificate"] not in sent["issued"]:
-        return "a signing key that this copy has not issued"
-    return ""
-
-
-def check_keys(keys: list[Keys]) -> None:
-    """Fail if this server has newer or different keys of the same cluster than ``keys``."""
+def _check_signing_key(sent: Keys) -> None:
+    """Signing keys have no numbers. A copy that has replaced one knows the earlier certificate."""
     for directory in matching(ETC / "credentials", "*"):
         held = describe_keys(directory)
-        for sent in keys:
-            if held and held["cluster"] == sent["cluster"] and (why := _why_outdated(sent, held)):
-                raise StepError(
-                    f"Your copy of ~/trex/cluster is outdated: {directory} has {why}. No keys were "
-                    "sent here. Get the current copy from whoever changed the keys. If that copy "
-                    "is lost, see docs/recovery.md#work-in-a-team."
-                )
+        is_same_voter = held and all(held[key] == sent[key] for key in ("cluster", "holder"))
+        if not (held and is_same_voter and sent["issued"]) or held["signing"] == sent["signing"]:
+            continue
+        if held["certificate"] not in sent["issued"]:
+            raise StepError(
+                f"Your copy of ~/trex/cluster is outdated: {directory} has a signing key that this "
+                "copy has not issued. No keys were sent here. Get the current copy, or issue "
+                "another key: see docs/security.md#replace-a-voters-signing-key."
+            )
 
 
 def receive(files: list[dict[str, Any]], keys: list[Keys]) -> None:
     """Store the files that follow each other on stdin. Each has a ``path`` in /etc/trex, a
-    ``user``, a ``mode``, a ``size`` and a ``digest``. ``keys`` describes their credentials.
+    ``user``, a ``mode``, a ``size`` and a ``digest``. ``keys`` describes their signing keys.
 
     The files get their names only when all are on the disk, because a voter does not start with an
     empty file, or with a key that is not its certificate's.
     """
-    check_keys(keys)
+    for each in keys:
+        _check_signing_key(each)
     accounts = {file["user"]: _account(file["user"]) for file in files}
     drafts: dict[Path, Path] = {}
     try:

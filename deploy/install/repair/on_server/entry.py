@@ -9,24 +9,16 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from repair.on_server.delivery import check_keys, receive
+from repair.on_server.delivery import read_keys, receive
 from repair.on_server.followers import join_new_cluster, leave_old_cluster, list_backups, read_file
 from repair.on_server.host import ETC, StepError, cluster_id_in, owner, say
-from repair.on_server.journal import (
-    examine,
-    examine_old,
-    is_installed,
-    journal_elsewhere,
-    lack_of_space,
-    salvage,
-)
+from repair.on_server.journal import examine, is_installed, journal_elsewhere, salvage
 from repair.on_server.reply import write_reply
 from repair.on_server.voter import (
-    can_put_back,
     clear_voter,
     enabled_voters,
     format_voter,
-    put_back,
+    recover,
     start_voter,
     stop_voter,
 )
@@ -38,17 +30,14 @@ HAS_TERMINAL: Final = 5
 
 _Steps = tuple[Callable[..., object], ...]
 _READING: Final[_Steps] = (
-    can_put_back,
-    check_keys,
     enabled_voters,
     examine,
-    examine_old,
     is_installed,
     journal_elsewhere,
-    lack_of_space,
     list_backups,
     owner,
     read_file,
+    read_keys,
     salvage,
 )
 _CHANGING: Final[_Steps] = (
@@ -56,8 +45,8 @@ _CHANGING: Final[_Steps] = (
     format_voter,
     join_new_cluster,
     leave_old_cluster,
-    put_back,
     receive,
+    recover,
     start_voter,
     stop_voter,
 )

@@ -46,9 +46,19 @@ def join_new_cluster() -> bool:
 
 
 def list_backups() -> list[str]:
-    """The hourly backups, including those that a recovery has set aside."""
+    """The hourly backups, highest slot first. It includes those that ``switch_over`` set aside."""
     directories = (BACKUPS, *matching(BACKUPS, "old-*"))
-    return [str(path) for each in directories for path in matching(each, "trex-*.backup")]
+    paths = [path for each in directories for path in matching(each, "trex-*.backup")]
+    return list(map(str, sorted(paths, key=lambda path: (_slot(path), path.name), reverse=True)))
+
+
+def _slot(backup: Path) -> bytes:
+    """The big-endian slot in a backup's header, as ``trex_core/snapshot.py`` describes it."""
+    try:
+        with backup.open("rb") as file:
+            return file.read(16)[8:]
+    except OSError:  # an unreadable backup must not hide the others
+        return b""
 
 
 def read_file(path: str) -> Iterator[bytes]:

@@ -5,14 +5,12 @@ from __future__ import annotations
 import fcntl
 import json
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
 import tomllib
-from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import Any, Final
@@ -25,10 +23,6 @@ TREX: Final = "/usr/local/bin/trex"
 VOTER: Final = "/usr/local/bin/trex-voter"
 CANNOT_READ_JOURNAL: Final = 3
 """The exit code of ``trex-voter`` for a fault of the journal or the disk."""
-LIFE_SLOTS: Final = 1 << 32
-"""Every cluster starts at a multiple of this slot number, as in ``trex_core/seed.py``."""
-NEW_JOURNAL_BYTES: Final = 48 << 20
-"""A voter that starts preallocates up to three journal segments of the default size."""
 
 
 def _own_cluster_file() -> dict[str, Any]:
@@ -56,8 +50,8 @@ def _text_in_use(text: str, voter: int) -> str:
 
 
 @contextmanager
-def _as_file(text: str) -> Iterator[str]:
-    # It must be in /etc/trex, because directories are relative to the cluster file.
+def as_file(text: str) -> Iterator[str]:
+    """A temporary cluster file. It is in /etc/trex, because directories are relative to it."""
     ETC.mkdir(exist_ok=True)
     with tempfile.NamedTemporaryFile("w", encoding="utf-8", dir=ETC, prefix=".cluster.") as file:
         file.write(text)
@@ -83,9 +77,9 @@ def is_running(voter: int, journal: Path) -> bool:
     return False
 
 
-def is_installed() -> bool:
-    """True if this server has a version of TRex that runs."""
-    return exists(UNITS / "trex-voter@.service") and bool(output(VOTER, "--version"))
+def is_installed(command: str = "run") -> bool:
+    """True if this server has a version of TRex that runs, and ``trex-voter`` has ``command``."""
+    return exists(UNITS / "trex-voter@.service") and bool(output(VOTER, command, "--help"))
 
 
 def journal_elsewhere(text: str, voter: int) -> str:
@@ -103,70 +97,49 @@ def examine(text: str, voter: int) -> dict[str, object]:
         snapshots = matching(directory / "snapshots", "[0-9]" * 16 + ".snapshot")
     except OSError:  # a failed disk must not block the recovery
         snapshots = []
-    state, slot = _journal_state(text, voter, directory, journal)
-    return {"state": state, "slot": slot, "snapshots": list(map(str, snapshots))}
+    state = _journal_state(text, voter, directory, journal)
+    return {"state": state, "snapshots": [str(path) for path in reversed(snapshots)]}
 
 
-def examine_old(voter: int) -> dict[str, object] | None:
-    """The journal that the server's own cluster file gives a voter, and its last slot, if any."""
-    if not any(each.get("id") == voter for each in _own_cluster_file().get("voters", ())):
-        return None
-    text = (ETC / "cluster.toml").read_text(encoding="utf-8-sig")
-    directory, journal = directories(text, voter)
-    state, slot = _journal_state(text, voter, directory, journal)
-    return None if state == "missing" else {"journal": str(journal), "slot": slot}
-
-
-def _journal_state(text: str, voter: int, directory: Path, journal: Path) -> tuple[str, int]:
+def _journal_state(text: str, voter: int, directory: Path, journal: Path) -> str:
     try:
         if not matching(journal, "*.journal"):
-            return "missing", 0
+            return "missing"
         if exists(directory / "FENCED"):
-            return "unusable", 0
+            return "unusable"
     except OSError:
-        return "unusable", 0
+        return "unusable"
     if is_running(voter, journal):
-        return "running", 0
+        return "running"
     if not is_installed():
-        return "unchecked", 0
+        return "unchecked"
+    verify = (TREX, "snapshot", "verify", "--json")
     # Salvaging reads what a start would read. `verify` also fails for a segment that is not needed.
     with (
-        _as_file(text) as config,
+        as_file(text) as config,
         subprocess.Popen(_salvage_command(config, voter), stdout=PIPE, stderr=DEVNULL) as salvaging,
     ):
-        verify = (TREX, "snapshot", "verify", "--json", "-")
-        summary = subprocess.run(verify, stdin=salvaging.stdout, capture_output=True, check=False)
+        summary = subprocess.run(
+            (*verify, "-"), stdin=salvaging.stdout, capture_output=True, check=False
+        )
     if salvaging.returncode == CANNOT_READ_JOURNAL:
-        return "unusable", 0
+        return "unusable"
     if salvaging.returncode or summary.returncode:
-        return "unchecked", 0
+        return "unchecked"
     (row,) = json.loads(summary.stdout)
-    is_blank = row["slot"] % LIFE_SLOTS == 0 and not row["accepted"]
-    return "blank" if is_blank else "intact", row["slot"]
+    seed = (
+        json.loads(output(*verify, ETC / "life.seed") or "[]") if exists(ETC / "life.seed") else []
+    )
+    is_blank = row["slot"] in (0, *(each["slot"] for each in seed)) and not row["accepted"]
+    return "blank" if is_blank else "intact"
 
 
 def salvage(text: str, voter: int) -> Iterator[bytes]:
     """A stopped voter's data. If ``trex-voter`` fails, this exits with its code."""
     with (
-        _as_file(_text_in_use(text, voter)) as config,
+        as_file(_text_in_use(text, voter)) as config,
         subprocess.Popen(_salvage_command(config, voter), stdout=PIPE) as salvaging,
     ):
         yield from chunks_of(salvaging.stdout)
     if salvaging.returncode:
         sys.exit(salvaging.returncode)
-
-
-def lack_of_space(text: str, voter: int, seed_bytes: int) -> list[tuple[str, int, int]]:
-    """Each disk that is too full for a new voter: a path on it, and the free and needed bytes.
-    With a ``seed_bytes`` of 0, the seed is taken to be as large as the voter's largest snapshot."""
-    directory, journal = directories(text, voter)
-    with suppress(OSError):  # a snapshot that is unreadable, or was just pruned, blocks nothing
-        sizes = (path.stat().st_size for path in matching(directory / "snapshots", "*.snapshot"))
-        seed_bytes = seed_bytes or max(sizes, default=0)
-    needed: Counter[Path] = Counter()
-    disks: dict[int, Path] = {}
-    for path, size in ((directory, seed_bytes), (journal, NEW_JOURNAL_BYTES), (ETC, seed_bytes)):
-        existing = next(each for each in (path, *path.parents) if exists(each))
-        needed[disks.setdefault(existing.stat().st_dev, existing)] += size
-    rows = ((str(path), shutil.disk_usage(path).free, size) for path, size in needed.items())
-    return [(path, free, size) for path, free, size in rows if free < size]
