@@ -3,7 +3,7 @@
 A drain *harms* a ring if it takes out the ring's last member that is up, or makes the ring fail
 open (route to unhealthy members too). By default, the command drains the members and then reports
 any harm. With ``--fail-on-warning``, it uses a transaction that drains them only if no ring is
-harmed.
+harmed. The dashboard always does that.
 """
 
 from __future__ import annotations
@@ -36,11 +36,13 @@ class Harm(NamedTuple):
 
 
 class HarmError(Exception):
-    """A drain was not made, because it would do ``harm``."""
+    """A drain was not made, because it would do harm. The message says which."""
 
     def __init__(self, harm: Harm) -> None:
-        super().__init__(harm)
-        self.harm: Final = harm
+        what = f"make {harm.opened} fail open, so that silent or failing members get requests again"
+        if harm.emptied:
+            what = f"take out the last member that is up in {harm.emptied}"
+        super().__init__(f"The drain would {what}. Nothing was changed")
 
 
 class Drain:

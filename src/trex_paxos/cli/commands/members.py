@@ -519,16 +519,7 @@ async def _drain_unless_harmful(drain: Drain, members: list[str]) -> Rows:
     try:
         slot = await drain.unless_harmful()
     except HarmError as error:
-        emptied, opened = error.harm
-        if emptied:
-            harm = f"take out the last member that is up in {emptied}"
-        else:
-            harm = f"make {opened} fail open, so that silent or failing members get requests again"
-        end(
-            REFUSED,
-            f"The drain would {harm}. Nothing was changed. "
-            "Wait until another member is up, or omit --fail-on-warning",
-        )
+        end(REFUSED, f"{error}. Wait until another member is up, or omit --fail-on-warning")
     return [{"member": member, "slot": slot} for member in members]
 
 

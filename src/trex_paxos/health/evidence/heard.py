@@ -39,7 +39,7 @@ from trex_paxos.core.wire.messages import (
     VoterDigest,
 )
 from trex_paxos.health import fmt
-from trex_paxos.health.evidence.majority import LEARNER
+from trex_paxos.health.evidence.majority import DORMANT, LEARNER
 
 SPANS_MAX: Final = 4_000
 """Maximum number of spans (periods of one voter in one role) kept for the ballot timeline."""
@@ -90,6 +90,8 @@ SNAPSHOT_LINE_MS: Final = 60_000
 """Minimum time between two log lines about snapshots, which are frequent under load."""
 PAST_WHY: Final = "seen in the slots it proposed"
 """The reason that the timeline shows for a leadership from before watching began."""
+WAS_PAUSED: Final = "was paused for "
+"""The beginning, and so the topic, of the line about a long pause of the observer."""
 CHARS_MAX: Final = 200
 """Untrusted texts are truncated to this many characters."""
 
@@ -113,6 +115,8 @@ class LogLine(msgspec.Struct, frozen=True):
     """True if the event has removed a member."""
     is_election: bool = False
     """True if a voter has become the leader."""
+    is_step: bool = False
+    """True for a voter's change of role, which the story of an election may replace."""
     is_provisional: bool = False
     """True if the line is only of use until the history has been read."""
     parts: tuple[LogLine, ...] = ()
@@ -211,6 +215,14 @@ class Answered(msgspec.Struct, frozen=True, tag=True):
     voter: int
 
 
+class Dormant(msgspec.Struct, frozen=True, tag=True):
+    """All voters were asked directly, and ``voters`` are dormant: they hold a recovery that nobody
+    has put to use yet, and send no heartbeats."""
+
+    at_ms: int
+    voters: tuple[int, ...]
+
+
 class Trouble(msgspec.Struct, frozen=True, tag=True):
     """The feed itself has a problem, described by ``text``. An empty text ends the problem."""
 
@@ -219,7 +231,7 @@ class Trouble(msgspec.Struct, frozen=True, tag=True):
 
 
 Signal: TypeAlias = (
-    Opened | Tipped | Reported | Followed | PastLed | Clock | Paused | Answered | Trouble
+    Opened | Tipped | Reported | Followed | PastLed | Clock | Paused | Answered | Dormant | Trouble
 )
 
 
@@ -276,8 +288,8 @@ class VoterView(msgspec.Struct, frozen=True):
 
 class Span(msgspec.Struct, frozen=True):
     """A period in one voter's lane of the ballot timeline. ``role`` is "polling" (runs a pre-vote),
-    "candidate", "leader", "follower", "down" (silent) or "unknown" (a gap in the stream).
-    ``to_ms`` is None while the period lasts."""
+    "candidate", "leader", "follower", "dormant", "down" (silent) or "unknown" (a gap in the
+    stream). ``to_ms`` is None while the period lasts."""
 
     voter: int
     role: str
@@ -348,6 +360,8 @@ class Heard(msgspec.Struct, frozen=True):
     paused_ms: int = 0
     missed_ms: int = 0
     """The time that the observer has missed in all its pauses. It is nobody's silence."""
+    dormant: tuple[int, ...] = ()
+    """The voters that were dormant when they were last asked, and have sent no heartbeat since."""
     is_in_gap: bool = False
     gap_ended_ms: int = 0
     """When the stream last had a gap, for all voters or for some."""
@@ -457,7 +471,7 @@ def advanced(view: Heard, at_ms: int) -> Heard:
         view = _with(view, now_ms=at_ms)
         if paused_ms > PAUSED_MS and view.voters:
             view = _paused(view, Paused(at_ms, paused_ms))
-            text = f"was paused for {fmt.age(paused_ms)} and received nothing"
+            text = f"{WAS_PAUSED}{fmt.age(paused_ms)} and received nothing"
             view = _log(view, at_ms, "info", "dashboard", text)
     return view
 
@@ -481,6 +495,8 @@ def hear(view: Heard, event: Signal) -> Heard:
             return _paused(view, event)
         case Answered():
             return _answered(view, event)
+        case Dormant():
+            return _dormant(view, event)
         case Reported():
             return _reported(view, event.report, event.at_ms, direct=True)
         case Followed():
@@ -527,15 +543,7 @@ def _followed(view: Heard, event: Followed) -> Heard:
     before = view.followed
     if before is not None and event.at_ms < before.at_ms:
         return view
-    view = _with(view, followed=event)
-    if before is None or before.ready == event.ready:
-        return view
-    if event.ready:
-        text = "has caught up with the log"
-        return _log(view, event.at_ms, "good", "dashboard", text, is_provisional=True)
-    lag = fmt.plural(max(0, event.tip - event.applied), "slot")
-    text = f"is {lag} behind the log"
-    return _log(view, event.at_ms, "warn", "dashboard", text, is_provisional=True)
+    return _with(view, followed=event)
 
 
 def _trouble(view: Heard, event: Trouble) -> Heard:
@@ -552,11 +560,11 @@ def _trouble(view: Heard, event: Trouble) -> Heard:
 
 
 def _log(
-    view: Heard, at_ms: int, level: str, subject: str, text: str, *, is_provisional: bool = False
+    view: Heard, at_ms: int, level: str, subject: str, text: str, *, is_step: bool = False
 ) -> Heard:
     """Log an event that may repeat. Repeats have the same words up to the first figure."""
     topic = re.split(r"\d", text, maxsplit=1)[0]
-    line = LogLine(at_ms, level, subject, text, is_provisional=is_provisional, topic=topic)
+    line = LogLine(at_ms, level, subject, text, is_step=is_step, topic=topic)
     return _add_line(view, line)
 
 
@@ -612,6 +620,8 @@ def _tipped(view: Heard, event: Tipped) -> Heard:
     known = view.voter(event.voter)
     if known is None:
         return view
+    if event.voter in view.dormant:
+        view = _with(view, dormant=tuple(each for each in view.dormant if each != event.voter))
     before, digest = known.digest, event.tip.digest
     if before is not None and _is_other_disk(before, digest):
         if not known.silent and _rank(digest) <= _rank(before):
@@ -825,6 +835,19 @@ def _answered(view: Heard, event: Answered) -> Heard:
     return _with(view, gap_ended_ms=event.at_ms)
 
 
+def _dormant(view: Heard, event: Dormant) -> Heard:
+    for voter in view.voters:
+        is_dormant = voter.voter in event.voters
+        if is_dormant != (voter.voter in view.dormant):
+            role = DORMANT if is_dormant else "down"  # until its first heartbeat
+            view = _begin(view, Span(voter.voter, role, NO_BALLOT, event.at_ms, None, ""))
+            view = _set(view, _with(voter, silent=True))  # so that nobody awaits its heartbeats
+            if is_dormant:
+                text = "is dormant after a recovery, and so sends no heartbeats"
+                view = _log(view, event.at_ms, "warn", f"voter {voter.voter}", text)
+    return _with(view, dormant=event.voters)
+
+
 def is_hidden_by_gap(view: Heard, limit_ms: int) -> bool:
     """True if the stream has not worked for the last ``limit_ms``, so that a node which has not
     been heard from in that time need not be silent."""
@@ -934,11 +957,11 @@ def _log_change(
         level, text = "good", f"became the leader under ballot {change.ballot}{ago}"
     elif change.role == "candidate":
         if not stood and not past:
-            level, text = "warn", f"stands for election under ballot {change.ballot}"
+            level, text = "warn", f"is a candidate under ballot {change.ballot}"
         stood = True
     elif change.role == "polling":
         if not polled and not past:
-            level, text = "warn", "hears no leader and asks the others for one"
+            level, text = "warn", "is polling"
         polled = True
     else:
         if change.leader:
@@ -948,8 +971,10 @@ def _log_change(
     view = _set(view, _with(known, polled=polled, stood=stood))
     at_ms = max(span.from_ms, view.since_ms)
     if change.role != "leader":
-        return _log(view, at_ms, level, name, text) if text else view
-    line = LogLine(at_ms, level, name, text, is_provisional=past, is_election=not past)
+        return _log(view, at_ms, level, name, text, is_step=True) if text else view
+    line = LogLine(
+        at_ms, level, name, text, is_provisional=past, is_election=not past, is_step=not past
+    )
     return _add_line(view, line)
 
 

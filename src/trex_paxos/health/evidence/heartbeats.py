@@ -28,6 +28,7 @@ from trex_paxos.health.evidence.heard import (
     waited_ms,
 )
 from trex_paxos.health.evidence.majority import (
+    DORMANT,
     GREETED_S,
     LEARNER,
     LINK_MS,
@@ -108,6 +109,8 @@ def known_from(view: Heard) -> tuple[Known, ...]:
 
 
 def _silent(view: Heard, voter: VoterView) -> Known:
+    if voter.voter in view.dormant:
+        return Known(voter=voter.voter, role=DORMANT)
     why = "has not been heard from yet"
     if voter.heard_ms is not None:
         why = f"has not been heard from for {fmt.age(view.now_ms - voter.heard_ms)}"
