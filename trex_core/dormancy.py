@@ -63,14 +63,9 @@ def is_replaced(status: Status, known: Eras | None) -> bool:
     return status.eras is not None and generation_of(status.eras) < generation_of(known)
 
 
-def data_slot(era: Era) -> int:
-    """The last slot of the data of the dormant ``era``, for a comparison with other data. A
-    recovery that goes back has its own slot there, and so claims nothing: the result is 0."""
-    return era.slot if era.slot < era.first - 1 else 0
-
-
 def had(status: Status) -> int:
-    """The last slot of a voter's data. A dormant recovery counts as in :func:`data_slot`."""
+    """The last slot of a voter's data. A dormant recovery has only the data that it was made from,
+    and one that goes back claims none: the result is then 0."""
     if dormancy := dormancy_of(status):
         return dormancy.had if dormancy.had < dormancy.slot else 0
     return status.last_accepted if status.complete is None else status.complete

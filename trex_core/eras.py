@@ -76,6 +76,14 @@ def is_dormant(eras: Eras | None) -> bool:
     return eras.now.slot < eras.now.first == generation * GENERATION_SLOTS + 1
 
 
+def was_removed(voter: int, eras: Eras) -> bool:
+    """True if ``voter`` was removed, or never added. A recovery and its first change of the voters
+    leave voters out without removing them."""
+    era = eras.coming or eras.now
+    generation, changes = divmod(era.number, 1 << GENERATION_BITS)
+    return voter not in era.voters and (changes > 1 or not generation)
+
+
 def first_eras(genesis: Genesis) -> Eras:
     """The first era (a range of slots with one set of voters), which has the voters that formed the
     cluster.

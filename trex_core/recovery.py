@@ -7,6 +7,7 @@ recovery is *dormant* until an admin adds a majority of the voters, and *establi
 - IP1. Recoveries are ordered, and the highest established one wins, because listeners cannot go
   back. Each has a *generation*, from the clock and the voter's place in the cluster file. Its slots
   and era numbers lie above those of all lower generations, so no slot or token is issued twice.
+  A recovery that has been dormant for a day must be repeated.
 - IP2. No session survives, because its client may have sent commands that are lost.
 - IP3. No lease can be renewed, because its holder may rely on a key that is lost. Each lease gets a
   new id and expires, so its locks stay taken until then. Only a marked member's lease is kept.
@@ -39,13 +40,13 @@ from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_text
 from trex_paxos.core.access.grants import RESERVED_PREFIX
 from trex_paxos.core.access.outside import RULE_PREFIX, OutsideRules, rule_keys_in, rule_text
 from trex_paxos.core.chain import chain_run, genesis_of
-from trex_paxos.core.dormancy import Disk, data_slot, had, why_alive
+from trex_paxos.core.dormancy import Disk, had, why_alive
 from trex_paxos.core.eras import (
     GENERATION_BITS,
     GENERATION_SLOTS,
     eras_after,
-    generation_of,
     is_dormant,
+    was_removed,
 )
 from trex_paxos.core.levels import ETCD_LEVEL
 from trex_paxos.core.metadata.calls import is_service, split_state
@@ -57,15 +58,25 @@ from trex_paxos.core.metadata.nodes.restoring import without_sources
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX
 from trex_paxos.core.metadata.state import EMPTY, MetadataState, state_of
 from trex_paxos.core.replica import Capture
-from trex_paxos.core.seed import AFTER_SLOT_MAX, Merged, Seed, commands_in, first_slot_after, merge
+from trex_paxos.core.seed import (
+    AFTER_SLOT_MAX,
+    LIFE_SLOTS,
+    Merged,
+    Seed,
+    commands_in,
+    first_slot_after,
+    merge,
+)
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.wire.messages import VOTERS_MAX, Era, Eras, Seat, Status
 
 RECOVERED_KEY: Final = RESERVED_PREFIX + "recovered"
-"""The key whose value is the last slot of the data that the newest recovery began with."""
+"""The key whose value is the last committed slot of the data that was last recovered."""
 AHEAD_SLOTS_MAX: Final = 64 * GENERATION_SLOTS
 """How far the data may be ahead of the clock: about a minute. Each recovery is a few seconds ahead,
 and may be repeated at once."""
+DORMANT_SLOTS_MAX: Final = 24 * LIFE_SLOTS
+"""How far the clock may be ahead of a recovery that is put to use: a day."""
 _PLACES: Final = 8
 """So many consecutive generations belong to different places in the cluster file."""
 _UNCONFIRMED: Final = "recovered"
@@ -99,6 +110,17 @@ def recovery_slot(clock: int, place: int, last_slot: int, after_slot: int = 0) -
     return ((slot // GENERATION_SLOTS // _PLACES + 1) * _PLACES + place) * GENERATION_SLOTS
 
 
+def why_outdated(eras: Eras, clock: int) -> str:
+    """Why the dormant recovery with ``eras`` is too old to be put to use; "" if it is not. The
+    listeners may have followed a later one meanwhile, and would not go back."""
+    if eras.coming is not None or clock <= eras.now.first + DORMANT_SLOTS_MAX:
+        return ""
+    return (
+        f"The recovery is more than a day old. Stop voter {eras.now.voters[0]}, and run "
+        "`trex-voter recover` there again"
+    )
+
+
 def whom_to_ask(silent: Collection[int], last: int) -> int:
     """The next of the ``silent`` voters to ask for newer slots, after the voter ``last`` (IP4); 0
     if none is silent."""
@@ -127,6 +149,11 @@ class Sources(msgspec.Struct, frozen=True):
         return [Disk(tail.voter, tail.incarnation, eras) for tail, eras in tails if tail.voter]
 
     @property
+    def fixed(self) -> int:
+        """The last slot of the data that is known to be committed."""
+        return min(self.had, self.merged.newest.slot)
+
+    @property
     def last_slot(self) -> int:
         """The highest slot that any source knew of."""
         return max(max(seed.slot, seed.tail.last_slot) for seed in self.seeds)
@@ -147,26 +174,29 @@ def sources_of(own: Seed | None, seeds: Sequence[Seed], *, go_back: bool = False
     """Choose the data that reaches furthest, from the voter's ``own`` disk and ``seeds``, or only
     from ``seeds`` with ``go_back``. None if there is no data. Raises ``SeedError`` if the sources
     do not belong together."""
-    given = [seed for seed in seeds if eras_in(seed)]
-    known = [own, *given] if own and eras_in(own) else given
-    if not (usable := given if go_back else known):
-        return None
-    merge(known)  # also those that are not chosen must be of this cluster
-    # A dormant recovery has a high slot, but only the data that it was made from.
-    dormant = [(seed, eras) for seed in usable if (eras := eras_in(seed)) and is_dormant(eras)]
-    options = [(data_slot(eras.now), merge([seed]), eras.now.slot) for seed, eras in dormant]
-    if others := [seed for seed in usable if not is_dormant(eras_in(seed))]:
+    known = [(seed, eras) for seed in (own, *seeds) if seed and (eras := eras_in(seed))]
+    usable = [(seed, eras) for seed, eras in known if not (go_back and seed is own)]
+    # A dormant recovery has a high slot, but only the data that it was made from. One that goes
+    # back has its own slot there, and would win against any later writes.
+    options = [
+        (eras.now.slot, merge([seed]))
+        for seed, eras in usable
+        if is_dormant(eras) and (go_back or eras.now.slot < eras.now.first - 1)
+    ]
+    if others := [seed for seed, eras in usable if not is_dormant(eras)]:
         merged = merge(others)
-        reach = merged.newest.snapshot.slot + len(merged.values)
-        options.append((reach, merged, reach))
-    rank, merged, last = max(options, key=lambda option: option[0])
-    return Sources(merged, last, go_back or rank != last, tuple(known))
+        options.append((merged.newest.snapshot.slot + len(merged.values), merged))
+    if not options:
+        return None
+    merge(every := tuple(seed for seed, _ in known))  # those not chosen must fit too
+    last, merged = max(options, key=lambda option: option[0])
+    return Sources(merged, last, go_back, every)
 
 
 def why_not_recover(voter: int, own: Eras | None, sources: Sources, found: Sequence[Status]) -> str:
     """Why ``voter``, whose disk has the eras ``own``, must not be recovered from ``sources``; "" if
     it may. ``found`` are the statuses of the voters that answered."""
-    if own is not None and _was_removed(voter, own):
+    if own is not None and was_removed(voter, own):
         return (
             f"Voter {voter} was removed from the cluster, or never added. Recover one of its "
             "voters. You can salvage this disk, and pass the file there with --seed"
@@ -179,19 +209,14 @@ def why_not_recover(voter: int, own: Eras | None, sources: Sources, found: Seque
     for each in () if sources.goes_back else found:
         # Slots beyond a gap in a voter's log are of use only if another source fills the gap.
         is_merged = (each.voter, each.incarnation) in salvaged or is_dormant(each.eras)
-        if max(had(each), 0 if is_merged else each.last_accepted) > sources.had:
+        has_more = max(had(each), 0 if is_merged else each.last_accepted) > sources.had
+        # Slots that the sources have only accepted may have been committed with other values.
+        if has_more or (not is_merged and each.fixed > sources.fixed):
             return (
                 f"Voter {each.voter} has more data. Recover there, or stop it, salvage it, and add "
                 "the file with --seed"
             )
     return ""
-
-
-def _was_removed(voter: int, eras: Eras) -> bool:
-    era = eras.coming or eras.now
-    changes = era.number - (generation_of(eras) << GENERATION_BITS)
-    # A recovery and its first change leave voters out without removing them.
-    return voter not in era.voters and (changes > 1 or not generation_of(eras))
 
 
 def why_not_listed(eras: Eras, listed: Collection[int], lost: Collection[int]) -> str:
@@ -256,7 +281,7 @@ def recovered_state(
     if revoked or REVOKED_KEY in state.config:
         texts[REVOKED_KEY] = revoked_text(revoked)
     if not is_dormant(eras_in(sources.merged.newest)):  # otherwise it has the key already
-        texts[RECOVERED_KEY] = str(sources.had)
+        texts[RECOVERED_KEY] = str(sources.fixed)
     config = dict(state.config.items()) | {key: entry_of(key, texts[key], slot) for key in texts}
     for key, entry in config.items():
         # The slot of a plan is its id, and the slots of its reports are evidence.

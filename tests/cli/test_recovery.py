@@ -136,7 +136,7 @@ def clock(monkeypatch):
 
 @pytest.mark.parametrize(
     ("hours", "lives"),
-    [(-9000, 1), (0.5, 1), (1, 2), (9000.9, 9001), (2**20 - 1, 2**20), (2**20, 1)],
+    [(-9000, 1), (0.5, 1.5), (1, 2), (9000.75, 9001.75), (2**20 - 1, 2**20), (2**20, 1)],
 )
 def test_a_restore_starts_above_those_of_earlier_hours(write, tmp_path, clock, hours, lives):
     clock.hours = hours

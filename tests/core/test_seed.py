@@ -351,5 +351,7 @@ def test_a_majority_is_not_needed_of_an_era_that_ended_among_the_fixed_values():
 
 def test_the_slot_of_the_clock_rises_each_hour_unless_the_clock_is_absurd():
     start_s = datetime(2026, 1, 1, tzinfo=UTC).timestamp()
-    slots = [slot_of_clock(start_s + 3600 * hours) for hours in (-1, 0.9, 1, 2**20 - 1, 2**20)]
-    assert slots == [0, 0, LIFE_SLOTS, 2**52 - LIFE_SLOTS, 0]
+    slots = [slot_of_clock(start_s + 3600 * hours) for hours in (-1, 0.5, 1, 2**20 - 1, 2**20)]
+    assert slots == [0, LIFE_SLOTS * 3 // 2, 2 * LIFE_SLOTS, 2**52, 0]
+    merged = merge([decode_seed("a", snapshot())])
+    assert [merged.at(slot).first_slot for slot in slots[:2]] == [LIFE_SLOTS, slots[1]]

@@ -356,8 +356,8 @@ def status_within(grant: Grant, status: Status) -> Status:
 
     The counts of rows are removed, and so are listeners with unreadable names: a listener has the
     same name as its member. The reason for a failed snapshot and the warnings about a service are
-    hidden because they may quote the state. The names of certificates would reveal other
-    applications. A ring's troubles need the right to read the whole ring.
+    hidden because they may quote the state. The names and serials of certificates would reveal
+    other applications. A ring's troubles need the right to read the whole ring.
     """
     if not grant.read_prefixes:
         return status
@@ -388,6 +388,7 @@ def status_within(grant: Grant, status: Status) -> Status:
         service_warnings=(),
         ending_certificates=None,
         issuers_in_use=(),
+        given_up=tuple(replace(each, revoked=()) for each in status.given_up),
     )
 
 

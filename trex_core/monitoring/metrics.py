@@ -297,6 +297,19 @@ VOTER: Final = (
         lambda v, _: v.status.counters.get(JOURNAL_CORRUPT, 0),
     ),
     Metric(
+        "trex_voter_dormant",
+        "gauge",
+        "1 if the voter holds a [recovery](recovery.md) that is not in use",
+        lambda v, _: v.status.dormancy is not None,
+    ),
+    Metric(
+        "trex_voter_given_up_files",
+        "gauge",
+        "Number of files in which the voter has saved writes that a [recovery](recovery.md) may "
+        "have lost",
+        lambda v, _: len(v.status.given_up),
+    ),
+    Metric(
         "trex_disk_free_bytes",
         "gauge",
         "Free space on the disk of the journal",

@@ -23,6 +23,7 @@ from trex_paxos.core.access import revoked_serials, revoked_text, why_not_voter
 from trex_paxos.core.access.grants import DamagedListError
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.dormancy import dormant_slot
+from trex_paxos.core.eras import is_dormant
 from trex_paxos.core.machine import OWN_MACHINE, Machine
 from trex_paxos.core.metadata.calls import joined_state, split_state
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
@@ -71,7 +72,8 @@ class Wanted(msgspec.Struct, frozen=True):
 class Outcome(msgspec.Struct, frozen=True):
     """The result of the command, as ``--json`` prints it. The recovery at ``slot`` has the data up
     to ``data_slot``, from ``source``. ``time_ms`` is the time of its last write if that is known,
-    and otherwise the date of its file. ``rules_off`` are the trust rules to confirm."""
+    and otherwise the date of its file. ``only_backups`` says that no source is a disk that has
+    voted. ``rules_off`` are the trust rules to confirm."""
 
     voter: int
     written: bool
@@ -127,10 +129,10 @@ def recover(
         own, data, time_ms = _own_data(cluster, voter, paths, wanted.warn)
         sources = recovery.sources_of(own, wanted.seeds, go_back=wanted.go_back)
         if sources is None:
-            what = (
-                "--go-back uses only the seeds, which have" if wanted.go_back else "This voter has"
+            raise ConfigError(
+                "There is no data to recover from. Add --seed with a backup or a salvage. To "
+                "repeat a recovery that goes back, pass its --seed and --go-back again"
             )
-            raise ConfigError(f"{what} no data. Add --seed with a backup or a salvage")
         slot, silent = _ask_all(cluster, voter, credentials, own, sources, wanted)
         replica = first_life(sources.merged, wanted.machine, wanted.warn, wanted.judge)
         assert replica.eras is not None, "a source without voters has no data"
@@ -148,7 +150,7 @@ def recover(
             sources.had,
             source,
             wanted.times_ms.get(source, time_ms),
-            not sources.disks,
+            all(is_dormant(disk.eras) for disk in sources.disks),
             silent,
             rules_off,
         )
@@ -158,9 +160,8 @@ def recover(
             locks.close()  # formatting takes the lock itself
             incarnation = format_journal(paths.journal, cluster.cluster_id_bytes, voter)
             locks.enter_context(stopped(paths.journal, fcntl.LOCK_EX))
-        eras = own and recovery.eras_in(own)
-        if own and eras and not exists(kept := kept_path(paths.directory, own.slot, eras)):
-            write_whole(kept, [data])  # IP5
+        if own is not None:
+            _keep(paths.directory, own, data, sources)
         if name == OWN_MACHINE and revoked:
             write_whole(paths.directory / REVOKED_FILE, [revoked_text(revoked).encode()])
         write_machine(paths.directory, name, incarnation)
@@ -169,6 +170,15 @@ def recover(
         pieces = recovery.recovered(capture, slot, sources, seat).encode()
         Snapshots(paths.snapshots).save(slot, pieces)
         return outcome
+
+
+def _keep(directory: Path, own: Seed, data: bytes, sources: Sources) -> None:
+    """Save the voter's ``own`` data, whose file is ``data`` (IP5). A blank disk has none, and a
+    dormant recovery that is only repeated gives nothing up."""
+    eras = recovery.eras_in(own)
+    is_repeated = is_dormant(eras) and own is sources.merged.newest
+    if eras and not is_repeated and not exists(path := kept_path(directory, own.slot, eras)):
+        write_whole(path, [data])
 
 
 def _require(why_not: str) -> None:

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_text, voter_name
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.eras import ERA_SLOTS
+from trex_paxos.core.eras import ERA_SLOTS, is_dormant, was_removed
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.metadata.commands import ConfigEntry
 from trex_paxos.core.metadata.machine import MetadataMachine
@@ -69,6 +69,10 @@ class SeatCheck:
         me, seat = self._config.voter, self._seats.me
         add = f"trex voters add {with_port(seat.host, seat.client_port)}"
         id_is_taken = me in voters_now(self._config, state)
+        if is_dormant(state.eras):
+            return f"Voter {me} has copied a dormant recovery. `trex voters add` puts that to use"
+        if state.eras and self._had_seat and not (id_is_taken or was_removed(me, state.eras)):
+            return f"Voter {me} follows a recovery, and does not vote yet. Next: {add}"
         if self._had_seat and id_is_taken:
             return f"Another disk now votes as voter {me}. Stop this process"
         if self._had_seat:

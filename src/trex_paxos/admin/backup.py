@@ -16,6 +16,7 @@ import msgspec
 from trex_paxos.client import machines
 from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.eras import is_dormant
 from trex_paxos.core.machine import OWN_MACHINE, TooOld
 from trex_paxos.core.metadata.calls import split_state
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
@@ -173,6 +174,11 @@ def read_seeds(files: Sequence[Path]) -> Merged:
             raise ConfigError(f"cannot read the seed {name}: {error.strerror}") from error
         except SnapshotError as error:
             raise ConfigError(f"{name} is not an intact backup or salvage file: {error}") from error
+        if len(files) > 1 and is_dormant(seeds[-1].snapshot.eras):  # its slot would always win
+            raise ConfigError(
+                f"{name} holds a dormant recovery, which cannot be merged with other files. Use "
+                "that voter's before-recovery file instead, or leave it out"
+            )
     try:
         return merge(seeds)
     except SeedError as error:

@@ -195,19 +195,15 @@ def init_like(
     witnesses: Sequence[Witness],
     name: str | None = None,
     life: Callable[[ClusterConfig], Iterable[bytes]] | None = None,
-    *,
-    as_file: bool = False,
 ) -> Successor:
     """Write a cluster like ``old`` into ``directory``, as ``init_cluster`` does. ``witnesses`` give
     the old cluster's voters and revoked certificates. Without ``name`` the cluster keeps the old
     name. The result includes notes for the operator, and where to copy each credentials folder.
-    With ``as_file``, the voters are those of the old cluster file, and the caller must clear their
-    directories. Raises :class:`ConfigError`."""
+    Raises :class:`ConfigError`."""
     notes: list[str] = []
-    seated = old.config if as_file else _seated(old.config, witnesses, notes)
+    seated = _seated(old.config, witnesses, notes)
     config = replace(seated, cluster_id=secrets.token_hex(16), name=name or seated.name)
-    if not as_file:
-        notes.extend(f"Move old data out of {place} first" for place in outside(directory, config))
+    notes.extend(f"Move old data out of {place} first" for place in outside(directory, config))
     copies = [
         f"{directory / FOLDER / voter_name(each.id)}: to {each.host}" for each in config.voters
     ]

@@ -77,7 +77,7 @@ async def test_values_of_1_5_mib_reach_every_replica_and_file(tmp_path):
         assert trex(cluster, "init", "new", "--seed", "seed", "--accept-loss")[0] == 0
     state = state_from(state_in((tmp_path / "new" / "life.seed").read_bytes()))
     assert (state.config["large"].raw, state.compacted, state.deleted) == (LARGE, state.slot, ())
-    assert state.slot % LIFE_SLOTS == 0
+    assert state.slot >= LIFE_SLOTS
     assert (state.rings["cache"].prefix, dict(state.ring_weights)) == ("cache/", {"cache": 1})
 
 

@@ -7,7 +7,7 @@ MUTANTS = (
         "restore-ignores-the-clock",
         "a second restore of one backup repeats no fencing token",
         "src/trex_paxos/cli/commands/cluster.py",
-        ".after(slot_of_clock(time.time()))",
+        ".at(slot_of_clock(time.time()))",
         "",
         "cli/test_recovery.py::test_a_restore_starts_above_those_of_earlier_hours",
     ),

@@ -216,8 +216,6 @@ def init(
     ] = None,
     accept_new_results: AcceptNewResults = False,
     accept_edited_commands: AcceptEditedCommands = False,
-    # For deploy/install/repair, which chooses the voters and takes the next steps itself.
-    scripted: Annotated[bool, typer.Option("--scripted", hidden=True)] = False,
 ) -> None:  # fmt: skip
     """Create the configuration file (DIR/cluster.toml) and certificates for a new cluster.
     With --seed, the cluster starts with the data of an old one. With --like, the cluster has the
@@ -270,16 +268,10 @@ def init(
             given,
             old,
             running,
-            is_scripted=scripted,
             judge=lambda check: check.require_accepted(
                 new_results=accept_new_results, edited_commands=accept_edited_commands
             ),
         )
-    if old is not None and scripted:
-        made = successor.init_like(directory, old, [*witnesses, *running], None, life, as_file=True)
-        for note in made.notes:
-            say(f"{note}.")
-        return
     if old is None:
         path, config = init_cluster(
             directory, voters, host or [], base_port, name, life, stream,
@@ -383,7 +375,6 @@ def _seed_encoder(
     old: OldCluster | None,
     running: list[Witness],
     *,
-    is_scripted: bool,
     judge: Judge,
 ) -> tuple[Callable[[ClusterConfig], Iterable[bytes]], str, list[Witness]]:
     """Read the backups or salvaged ``files``. Returns a function that encodes the new cluster's
@@ -434,8 +425,7 @@ def _seed_encoder(
         say(f"The data comes from a different cluster than the one in {old.base}.")
         witnesses = []
     typer.echo(backup.in_words(merged), err=True)
-    if not is_scripted:  # it advises options that the script's user cannot pass
-        typer.echo(backup.slots_in_words(merged), err=True)
+    typer.echo(backup.slots_in_words(merged), err=True)
     for rule in rules:
         say(f"The rule {rule!r} is off in the new cluster. {how_to_confirm(rule)}")
     if not (merged.is_backup or merged.is_whole or accept_loss):
@@ -486,12 +476,12 @@ def status(
     sharded service.
 
     With --json, a voter's `problems` says why it does not count towards a majority: voter_silent
-    (not responding), voter_learns (has a new disk and does not vote yet), voter_missed, one_way,
-    voter_alone or voter_isolated (cut off from other voters, or cannot find a leader), disk_full,
-    disk_stalled, voter_not_accepting (sends heartbeats but accepts no writes), certificate_ended,
-    certificate_revoked, voter_behind (by 1,000 slots or more), voter_starting, or promised_higher
-    (promised a higher ballot than the leader's). `compared` shows the slots at which the voter last
-    agreed with a majority.
+    (not responding), voter_learns (has a new disk and does not vote yet), voter_dormant (holds a
+    recovery that is not in use), voter_missed, one_way, voter_alone or voter_isolated (cut off from
+    other voters, or cannot find a leader), disk_full, disk_stalled, voter_not_accepting (sends
+    heartbeats but accepts no writes), certificate_ended, certificate_revoked, voter_behind (by
+    1,000 slots or more), voter_starting, or promised_higher (promised a higher ballot than the
+    leader's). `compared` shows the slots at which the voter last agreed with a majority.
     """
     if watch:
         outlast_hangup_without_terminal()
