@@ -84,7 +84,7 @@ groups:
           severity: warning
         annotations:
           summary: Messages of voter {{ $labels.voter }} do not reach {{ $value }} of the others
-          description: Run `trex status`, which may name the cause. If the voter runs, possible causes are the network, a firewall (peer_port), a wrong address or clock, and outdated or revoked credentials.
+          description: Run `trex status`, which may name the cause. If the voter runs and is not dormant, possible causes are the network, a firewall (peer_port), a wrong address or clock, and outdated or revoked credentials.
       - alert: TrexVoterRestarts
         expr: changes(process_start_time_seconds{job="trex-voters"}[10m]) >= 3
         labels:
@@ -185,6 +185,14 @@ groups:
         annotations:
           summary: Voter {{ $labels.instance }} has a corrupt or missing segment in its journal
           description: Check its disk, and run `trex-voter verify` on its machine before you restart it. `trex doctor` says more.
+      - alert: TrexRecoveryLostWrites
+        expr: trex_voter_given_up_files > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Voter {{ $labels.instance }} has saved data that a recovery left out
+          description: The cluster may have lost acknowledged writes and revocations. `trex doctor` names the file. The alert clears when you move it out of the voter's directory.
+          manual: docs/troubleshooting.md#a-recovery-has-lost-writes
       - alert: TrexClientsRelayed
         expr: trex_relayed_clients > 0
         for: 5m

@@ -52,6 +52,24 @@ tests:
               description: Check its disk, and run `trex-voter verify` on its machine before you restart it. `trex doctor` says more.
       - eval_time: 3m
         alertname: TrexJournalCorrupt
+  - name: a voter keeps data that a recovery left out, until the file is moved
+    interval: 1m
+    input_series:
+      - series: trex_voter_given_up_files{instance="v1"}
+        values: 0 1 1 0
+    alert_rule_test:
+      - eval_time: 30s
+        alertname: TrexRecoveryLostWrites
+      - eval_time: 2m
+        alertname: TrexRecoveryLostWrites
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: v1}
+            exp_annotations:
+              summary: Voter v1 has saved data that a recovery left out
+              description: The cluster may have lost acknowledged writes and revocations. `trex doctor` names the file. The alert clears when you move it out of the voter's directory.
+              manual: docs/troubleshooting.md#a-recovery-has-lost-writes
+      - eval_time: 3m
+        alertname: TrexRecoveryLostWrites
   - name: heartbeats pass, and proposals do not
     interval: 10s
     input_series:
@@ -215,7 +233,7 @@ tests:
               voter: "3"
             exp_annotations:
               summary: Messages of voter 3 do not reach 1 of the others
-              description: Run `trex status`, which may name the cause. If the voter runs, possible causes are the network, a firewall (peer_port), a wrong address or clock, and outdated or revoked credentials.
+              description: Run `trex status`, which may name the cause. If the voter runs and is not dormant, possible causes are the network, a firewall (peer_port), a wrong address or clock, and outdated or revoked credentials.
   - name: one restart is no alarm, three are
     interval: 1m
     input_series:

@@ -122,7 +122,7 @@ def with_new_disks(new, silent=()):
 def test_a_majority_on_new_disks_needs_recovery():
     found = with_new_disks({3, 4, 5})
     for text in (by_status(found), by_doctor(asked(found))):
-        assert "trex-voter salvage" in text and "Waiting will not help" in text
+        assert "trex-voter recover" in text and "Waiting will not help" in text
         for wrong in ("is lost", "firewall", "Leave it running", "elects a leader"):
             assert wrong not in text
 

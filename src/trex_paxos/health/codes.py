@@ -48,6 +48,7 @@ class Code(StrEnum):
     VOTER_ALONE = "voter_alone"
     VOTER_BEHIND = "voter_behind"
     VOTER_CROWDED = "voter_crowded"
+    VOTER_DORMANT = "voter_dormant"
     VOTER_ISOLATED = "voter_isolated"
     VOTER_LEARNS = "voter_learns"
     VOTER_MISSED = "voter_missed"
@@ -63,6 +64,7 @@ class Code(StrEnum):
     # Replicated state and versions
     ARCHIVE_DOWN = "archive_down"
     CREDENTIALS_REFUSED = "credentials_refused"
+    DATA_GIVEN_UP = "data_given_up"
     LEVEL_UNUSED = "level_unused"
     NODE_VERSIONS = "node_versions"
     NOT_COMPARED = "not_compared"
@@ -101,6 +103,7 @@ class Code(StrEnum):
     MEMBERS_LEFT_BEHIND = "members_left_behind"
     REVOCATION_MISSED = "revocation_missed"
     REVOCATIONS_DAMAGED = "revocations_damaged"
+    REVOCATIONS_LOST = "revocations_lost"
     ROOT_MISSING = "root_missing"
     RULE_OFF = "rule_off"
     RULE_UNREADABLE = "rule_unreadable"

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from trex_paxos.core.access.outside import OutsideRules
 from trex_paxos.core.cluster import StreamConfig
+from trex_paxos.core.dormancy import dormancy_of
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.marks import marks_of
 from trex_paxos.core.wire.messages import ListenerReport, Status, VoterDigest
@@ -193,6 +194,11 @@ class Evidence(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return {each.voter: each.status for each in self.replies if each.status is not None}
 
     @cached_property
+    def awake(self) -> dict[int, Status]:
+        """The ``statuses`` of the voters that are not dormant. Only those serve the log."""
+        return {voter: each for voter, each in self.statuses.items() if not dormancy_of(each)}
+
+    @cached_property
     def heard(self) -> tuple[int, ...]:
         """The voters from which a heartbeat arrived."""
         return tuple(each.voter for each in self.view.voters if each.heard_ms is not None)
@@ -213,13 +219,13 @@ class Evidence(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
         Heartbeats are newer than the replies over TCP, so heartbeats take precedence.
         """
-        newest = max((each.fixed for each in self.statuses.values()), default=0)
+        newest = max((each.fixed for each in self.awake.values()), default=0)
         least = self.view.journal.free_bytes_min
         known = {each.voter: each for each in known_from(self.view)}
         for reply in self.replies:
             voter, status = reply.voter, reply.status
             answer = None if status is None else from_status(status, newest, least)
-            if voter not in self.heard or (answer is not None and answer.learns):
+            if voter not in self.heard or (answer is not None and answer.has_no_vote):
                 why = f"at {reply.address} cannot be reached: {reply.why}"
                 left_s = 0 if reply.silence == "expired" else None
                 known[voter] = answer or Known(
@@ -231,7 +237,7 @@ class Evidence(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     def known_causes(self) -> KnownCauses:
         """The faults that explain symptoms which several rules report."""
         return KnownCauses(
-            self.statuses,
+            self.awake,
             self.replies,
             self.revoked,
             self.offsets_ms,

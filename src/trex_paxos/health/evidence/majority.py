@@ -17,6 +17,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from trex_paxos.core.dormancy import dormancy_of
 from trex_paxos.core.monitoring.alarms import DISK_STALL_ADVICE
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS, LONG_SYNC_MS, STALL_MS
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, MissingVote, Status, VoterDigest, Waits
@@ -43,6 +44,9 @@ START_S: Final = 1
 
 LEARNER: Final = "learner"
 """The role of a voter that copies the log but may not vote, such as one on a new disk."""
+DORMANT: Final = "dormant"
+"""The role of a voter with a recovery that is not in use. It answers only requests for its status,
+so it sends no heartbeats, and its archive is closed."""
 
 Silence: TypeAlias = Literal["refused", "expired", "foreign", "certificate", "closed", "unknown"]
 """Why a voter did not answer.
@@ -108,6 +112,11 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
     waits: Waits = Waits()
     others: tuple[Cause, ...] = ()
 
+    @property
+    def has_no_vote(self) -> bool:
+        """True if the voter runs, but is a learner or dormant."""
+        return self.learns or self.role == DORMANT
+
 
 class VoterHealth(msgspec.Struct, frozen=True):
     """The judgement of one voter.
@@ -167,6 +176,10 @@ class Health(msgspec.Struct, frozen=True):
     """True if some voter runs on a new disk, which has no vote."""
     is_majority_lost: bool = False
     """True if so many voters run on new disks that the others cannot form a majority."""
+    dormant: tuple[int, ...] = ()
+    """The voters that have a recovery that is not in use."""
+    awaits_add: bool = False
+    """True if some voter is dormant, and no majority is known to run without the recovery."""
 
     @property
     def majority(self) -> int:
@@ -187,6 +200,8 @@ class Health(msgspec.Struct, frozen=True):
     @property
     def advice(self) -> str:
         """Advice on which voter may be stopped, or on how to regain a lost majority."""
+        if self.awaits_add:
+            return ADD_MAJORITY
         if self.is_majority_lost:
             return NEW_DISKS
         if self.may_run:
@@ -221,7 +236,7 @@ class Health(msgspec.Struct, frozen=True):
 
     def if_lost(self, voter: int) -> str:
         """Advice for the case that a silent voter's disk is lost, to append to other advice."""
-        return _if_lost(voter, has_majority=self.has_majority, knows_eras=self.knows_eras)
+        return _if_lost(voter, self)
 
 
 # --- the judgement ----------------------------------------------------------------------------
@@ -246,12 +261,16 @@ class _Judge:
     def __init__(self, known: Sequence[Known]) -> None:
         self.known = {each.voter: each for each in known}
         self.majority = len(self.known) // 2 + 1
-        self.speaking = [each for each in known if not each.silent and not each.learns]
+        self.speaking = [each for each in known if not each.silent and not each.has_no_vote]
         self.knows_eras = any(each.knows_eras for each in known)
         self.leader, self.ballot = self._leader()
-        self.has_majority = self._has_majority()
+        self.dormant = tuple(each.voter for each in known if each.role == DORMANT)
+        formed = sum(each.knows_eras for each in self.speaking)  # a blank disk does not count
+        self.awaits_add = bool(self.dormant) and not self.leader and formed < self.majority
+        self.has_majority = self._has_majority() and not self.awaits_add
         self.new_disks = [each.voter for each in known if each.learns]
-        self.is_majority_lost = not self.leader and len(known) - len(self.new_disks) < self.majority
+        is_lost = not self.leader and len(known) - len(self.new_disks) < self.majority
+        self.is_majority_lost = is_lost and not self.awaits_add
         led = self.known[self.leader].waits if self.leader else Waits()
         self.missing = {each.voter: each for each in led.votes}
         """The voters that answer the leader's heartbeats, but not its proposals."""
@@ -296,9 +315,8 @@ class _Judge:
         The evidence comes from the voters themselves or from the leader, which may also reach
         voters that are silent here.
         """
-        able = [
-            each for each in self.known.values() if each.has_room is not False and not each.learns
-        ]
+        voting = [each for each in self.known.values() if not each.has_no_vote]
+        able = [each for each in voting if each.has_room is not False]
         if sum(not each.silent or _has_ended(each) for each in able) >= self.majority:
             return True
         followers = [each for each in self.speaking if each.ballot == self.ballot]
@@ -343,7 +361,7 @@ class _Judge:
 
     def _alive(self, voter: Known) -> bool:
         """True if ``voter`` has a vote and runs, according to any voter."""
-        if voter.learns:
+        if voter.has_no_vote:
             return False
         return not voter.silent or any(
             0 <= each.hears.get(voter.voter, -1) <= GREETING_MS for each in self.speaking
@@ -365,23 +383,12 @@ class _Judge:
                 yield _certificate_ended(voter)
             else:
                 advice = silence_advice(voter.silence, is_heard=self._is_heard(voter.voter))
-                advice = advice or _MAY_BE_STOPPED.format(voter.voter) + _if_lost(
-                    voter.voter, has_majority=self.has_majority, knows_eras=self.knows_eras
-                )
+                advice = advice or _MAY_BE_STOPPED.format(voter.voter) + _if_lost(voter.voter, self)
                 yield Cause(Code.VOTER_SILENT, "silent", voter.silent, advice)
             yield from voter.others
             return
-        if voter.learns:
-            advice = "Leave it running. It can get a vote once a majority of the voters runs."
-            if self.has_majority:
-                advice = f"Next: {_replace(voter.voter)}."
-            elif self.is_majority_lost:
-                advice = (
-                    "It cannot get a vote, because that needs a majority of the voters to run on "
-                    "their old disks."
-                )
-            words = "has a new disk: it copies the log and does not vote yet"
-            yield Cause(Code.VOTER_LEARNS, "does not vote", words, advice)
+        if voter.has_no_vote:
+            yield self._no_vote(voter)
             return
         if voter.revoked:
             yield Cause(
@@ -395,7 +402,8 @@ class _Judge:
             reached = sum(self._hears(voter.voter, each) is not False for each in self.known)
             if reached < self.majority:
                 few = self.majority - 1
-                is_explained = sum(not each.revoked for each in self.speaking) < self.majority
+                trusted = sum(not each.revoked for each in self.speaking)
+                is_explained = self.awaits_add or trusted < self.majority
                 yield Cause(
                     Code.VOTER_ISOLATED,
                     "cut off from a majority",
@@ -417,6 +425,31 @@ class _Judge:
                     "two.",
                 )
         yield from _own_causes(voter)
+
+    def _no_vote(self, voter: Known) -> Cause:
+        """Why ``voter``, which is a learner or dormant, does not vote, and what to do."""
+        if voter.role == DORMANT:
+            advice = "It changes nothing until `trex voters add` gives it a majority."
+            if not self.awaits_add:
+                advice = (
+                    "The other voters have a majority without it. If it stays dormant, drop the "
+                    "recovery: stop the voter, move its directory away, format and start it, and "
+                    f"run {_replace(voter.voter)}."
+                )
+            words = "is dormant: it holds a recovery that is not in use"
+            return Cause(Code.VOTER_DORMANT, DORMANT, words, advice)
+        advice = "Leave it running. It can get a vote once a majority of the voters runs."
+        if self.awaits_add:
+            advice = "Leave it running, and name it in `trex voters add`."
+        elif self.has_majority:
+            advice = f"Next: {_replace(voter.voter)}."
+        elif self.is_majority_lost:
+            advice = (
+                "It cannot get a vote, because that needs a majority of the voters to run on "
+                "their old disks."
+            )
+        words = "has a new disk: it copies the log and does not vote yet"
+        return Cause(Code.VOTER_LEARNS, "does not vote", words, advice)
 
     def _cut_off(self, voter: Known) -> Iterable[Cause]:
         """The causes that concern the link between ``voter`` and the leader."""
@@ -515,7 +548,9 @@ class _Judge:
         cuts = tuple(self._cuts())
         faults = cuts or any(self.causes.values())
         state: HealthState = "degraded" if faults or writes is None else "healthy"
-        if not self.speaking or self.may_run:
+        if self.awaits_add and not self.may_run:
+            state = "no quorum"
+        elif not self.speaking or self.may_run:
             state = "unknown"
         elif self.leader == 0:
             state = "no quorum" if len(self.speaking) < self.majority else "no leader"
@@ -550,6 +585,8 @@ class _Judge:
             is_link_full=is_link_full,
             has_new_disks=bool(self.new_disks),
             is_majority_lost=self.is_majority_lost,
+            dormant=self.dormant,
+            awaits_add=self.awaits_add,
         )
 
     def _writes(self) -> _Writes:
@@ -559,6 +596,9 @@ class _Judge:
             return _Writes(
                 False, "the certificates of all voters have ended, so no new client can connect"
             )
+        if self.awaits_add:
+            why = f"the recovery at {listed(self.dormant)} is dormant, and no majority answers"
+            return _Writes(None if self.may_run else False, f"{why} with its own data")
         if not self.speaking:
             return _Writes(None, "no voter answers")
         if self.is_majority_lost:
@@ -658,8 +698,13 @@ NO_MAJORITY: Final = (
 )
 NEW_DISKS: Final = (
     "Waiting will not help. If the original disks still exist, start those voters from them, but "
-    "never from an older copy. Otherwise, save the remaining voters with `trex-voter salvage` and "
-    "create a new cluster (see docs/recovery.md). That can lose acknowledged writes."
+    "never from an older copy. Otherwise, recover the cluster from a remaining voter or a backup "
+    "with `trex-voter recover` (see docs/recovery.md). That can lose acknowledged writes."
+)
+ADD_MAJORITY: Final = (
+    "To use the recovery, start enough other voters for a majority, and run `trex voters add "
+    "HOST:PORT...` with their addresses. In a cluster of one, pass the voter's own address. If an "
+    "add was interrupted, repeat it. To keep the old data instead, start the old majority."
 )
 ASK_AGAIN: Final = (
     "Do not stop any voter: too little is known. If this machine is busy or far from them, wait "
@@ -672,10 +717,13 @@ def _replace(voter: int) -> str:
     return f"`trex voters replace {voter}`"
 
 
-def _if_lost(voter: int, *, has_majority: bool, knows_eras: bool) -> str:
-    if not has_majority:
+def _if_lost(voter: int, judged: Health | _Judge) -> str:
+    if judged.awaits_add:
+        return f" If its disk is lost, format a new one: `trex-voter format --id {voter}`."
+    if not judged.has_majority:
         return " Format no disk now: the data on it may still be needed."
-    return f" If its disk or machine is lost, replace it: {_replace(voter)}." if knows_eras else ""
+    advice = f" If its disk or machine is lost, replace it: {_replace(voter)}."
+    return advice if judged.knows_eras else ""
 
 
 def _own_causes(voter: Known) -> Iterable[Cause]:
@@ -838,6 +886,8 @@ def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
     ``newest`` is the highest slot that any voter knows to be committed. Below ``free_bytes_min`` a
     voter accepts no writes.
     """
+    if dormancy_of(status):
+        return Known(voter=status.voter, role=DORMANT)
     lacks = newest - status.fixed
     return Known(
         voter=status.voter,

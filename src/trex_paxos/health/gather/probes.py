@@ -36,6 +36,7 @@ from trex_paxos.client.machines import has_own_machine
 from trex_paxos.core.access import why_no_stream
 from trex_paxos.core.addresses import is_address, with_port
 from trex_paxos.core.cluster import ClusterConfig, ConfigError, VoterEntry
+from trex_paxos.core.dormancy import dormancy_of
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.core.snapshot import NOT_FORMED
 from trex_paxos.core.wire.messages import (
@@ -243,7 +244,7 @@ class _VoterProbe:
     def _update_voters(self, status: Status) -> None:
         """Switch to the voters that ``status`` lists, and ask those that are new. Does nothing if a
         status with a higher committed slot was used before."""
-        if status.eras is None or status.fixed < self._known_to:
+        if status.eras is None or dormancy_of(status) or status.fixed < self._known_to:
             return
         self._known_to = status.fixed
         with suppress(ValueError):  # the voters' addresses are unknown
@@ -280,8 +281,8 @@ class _VoterProbe:
         self.replies[voter] = reply_of(there.voter(voter), status, int(took_s * 1000), archive)
 
     async def _archive_trouble(self, there: ClusterConfig, status: Status) -> str:
-        if why_no_stream(self._held.grant):
-            return ""  # this certificate may not ask an archive
+        if why_no_stream(self._held.grant) or dormancy_of(status):
+            return ""  # this certificate may not ask an archive, or the archive is closed
         trouble = await _ask_archive(there, self._held, status, self._patience_s())
         if trouble and anyio.current_time() < self._ends_s:
             await anyio.sleep_until(self._ends_s)  # retry: the archive may be starting

@@ -192,8 +192,7 @@ def revocations(evidence: Evidence) -> Iterator[Finding]:
         "Nothing can be revoked once the list is full. Each revocation removes expired "
         "certificates from the list, if you run it on the machine that has the `authority` "
         "directory and all voters respond. To do that now, repeat one: `trex cert revoke "
-        f"{quoted(min(serials))}`. Certificates with fewer --days are removed sooner, and all are "
-        "removed after a restore.",
+        f"{quoted(min(serials))}`. Certificates with fewer --days are removed sooner.",
         Code.MANY_REVOKED, "the list of revocations is filling up",
     )  # fmt: skip
 

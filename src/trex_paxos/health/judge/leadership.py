@@ -15,8 +15,6 @@ from trex_paxos.health.evidence.heard import PAST_WHY, Heard
 from trex_paxos.health.evidence.heartbeats import claimants, heard_now
 from trex_paxos.health.evidence.majority import (
     FULL_LINK_ADVICE,
-    NEW_DISKS,
-    NO_MAJORITY,
     QUORUM_LATE_MS,
     Health,
     listed,
@@ -75,7 +73,7 @@ def _how_to_write_again(judged: Health) -> str:
             "restart any voter."
         )
     if not judged.has_majority:
-        return NEW_DISKS if judged.is_majority_lost else NO_MAJORITY
+        return judged.advice
     if judged.is_link_full:
         return f"Nothing is lost. Write fewer or smaller values. {FULL_LINK_ADVICE}"
     return "Nothing is lost. Repair or start the voters that are named in this list."
@@ -105,7 +103,7 @@ def leader(evidence: Evidence) -> Iterator[Finding]:
         "voters reach each other on their peer_port (UDP), and that every voter ran at least once "
         "since `trex-voter format`."
     )
-    if judged.is_majority_lost or evidence.revoked:
+    if judged.is_majority_lost or judged.awaits_add or evidence.revoked:
         advice = ""
     if code == Code.NO_LEADER:
         advice = evidence.known_causes.of_cut_link() or advice

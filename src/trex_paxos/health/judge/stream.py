@@ -45,6 +45,9 @@ def arrival(evidence: Evidence) -> Iterator[Finding]:
     if evidence.no_stream:
         yield unchecked(name, "here", NOT_ALLOWED, evidence.no_stream)
         return
+    if evidence.health.dormant and not (evidence.awake or evidence.heard):
+        yield unchecked(name, "here", "not checked: a dormant voter sends no heartbeats")
+        return
     if reception.key_trouble and not evidence.heard:
         yield Finding(
             name, "bad", "here",
@@ -90,7 +93,7 @@ def arrival(evidence: Evidence) -> Iterator[Finding]:
 def _by_multicast(evidence: Evidence, reception: Reception, name: str) -> Iterator[Finding]:
     stream = reception.stream
     group = with_port(stream.group, stream.port)
-    heard, answered = set(evidence.heard), set(evidence.statuses)
+    heard, answered = set(evidence.heard), set(evidence.awake)
     listened = age(reception.listened_ms)
     check = (
         f"Check [stream] interface ({stream.interface}) and ttl ({stream.ttl}) in the cluster file "
@@ -136,7 +139,7 @@ def _by_multicast(evidence: Evidence, reception: Reception, name: str) -> Iterat
 def _by_unicast(evidence: Evidence, reception: Reception, name: str) -> Iterator[Finding]:
     """Check how the voters' stream arrives by unicast, which is either configured or used because
     multicast is incomplete. ``name`` is the name of the check in the findings."""
-    heard, answered = set(evidence.heard), set(evidence.statuses)
+    heard, answered = set(evidence.heard), set(evidence.awake)
     if not heard:
         causes = ARCHIVE_CAUSES if answered else "See the voters' problems first."
         although = f"although {listed(sorted(answered))} {_answer(answered)}" if answered else ""
@@ -268,6 +271,7 @@ def freshness(evidence: Evidence) -> Iterator[Finding]:
         )
     silent_ms = view.now_ms - (view.since_ms if newest_ms is None else newest_ms)
     is_explained = evidence.statuses or (evidence.reception and not evidence.heard)  # by `arrival`
+    is_explained = is_explained or evidence.health.awaits_add
     if is_waking(view):
         yield Finding(
             "this machine", "note", "here",
@@ -284,7 +288,7 @@ def freshness(evidence: Evidence) -> Iterator[Finding]:
             "this machine may be disconnected. The data shown is that old",
             "Ask the voters themselves: `trex status`. If they answer, the stream does not reach "
             "this machine, and `trex doctor` says what to check. If they do not, start them. "
-            "After a restore, start trex-dash again with the new cluster file.",
+            "If the cluster was created again, start trex-dash with its new cluster file.",
             Code.CUT_OFF, "disconnected from the voters",
         )  # fmt: skip
     elif silent_ms <= HERE_SILENT_MS and (late := in_doubt(view)):

@@ -76,6 +76,8 @@ def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
         said, effect = {Code.STUCK}, "Nothing is lost"
         if state == "disks stalled":  # its reason names the voters
             said, effect = {Code.STUCK, Code.DISK_STALLED}, "Writes wait, and nothing is lost"
+        elif judged.awaits_add:
+            said, effect = {Code.STUCK, Code.VOTER_DORMANT}, "`trex voters add` puts it to use"
         elif judged.is_majority_lost:
             effect = "Recovery is needed"
         elif judged.has_new_disks and not judged.has_majority:

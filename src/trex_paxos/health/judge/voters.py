@@ -179,7 +179,7 @@ def _is_new(view: Heard, voter_id: int) -> bool:
 
 
 def _what_is_left(judged: Health) -> str:
-    if judged.state == "unknown" or judged.is_majority_lost:
+    if judged.state == "unknown" or judged.is_majority_lost or judged.awaits_add:
         return ""
     if not judged.has_majority:
         return "No write succeeds until more voters are healthy."
@@ -199,7 +199,7 @@ def links(evidence: Evidence) -> Iterator[Finding]:
 
 def change(evidence: Evidence) -> Iterator[Finding]:
     """Note a change of voters that is under way."""
-    for words in coming(eras_of(evidence.statuses)):
+    for words in coming(eras_of(evidence.awake)):
         yield Finding("voters", "note", "cluster", words, "", Code.VOTERS_CHANGE)
 
 
@@ -238,7 +238,7 @@ def archives(evidence: Evidence) -> Iterator[Finding]:
                 f"Any voter's archive will do. {ARCHIVE_CAUSES}",
                 Code.ARCHIVE_SILENT, "archive does not answer",
             )  # fmt: skip
-    answered = sum(not each.archive for each in evidence.replies if each.status is not None)
+    answered = sum(not each.archive for each in evidence.replies if each.voter in evidence.awake)
     if answered:
         yield well("archives", "cluster", f"{plural(answered, 'archive')} answered")
     elif not evidence.statuses:
@@ -247,9 +247,11 @@ def archives(evidence: Evidence) -> Iterator[Finding]:
 
 def lag(evidence: Evidence) -> Iterator[Finding]:
     """Warn of each voter that applies its committed slots too slowly."""
-    known = evidence.reports
+    dormant = evidence.health.dormant
+    known = {voter: each for voter, each in evidence.reports.items() if voter not in dormant}
     if not known:
-        yield unchecked("lag of voters", "cluster", "not known: no voter answers")
+        why = "only dormant voters answer" if dormant else "no voter answers"
+        yield unchecked("lag of voters", "cluster", f"not known: {why}")
         return
     newest = max(each.fixed for each in known.values())
     for voter, each in known.items():

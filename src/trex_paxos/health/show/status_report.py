@@ -11,12 +11,10 @@ from trex_paxos.core.machine import METADATA
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.health.codes import Code
 from trex_paxos.health.evidence.evidence import Evidence
-from trex_paxos.health.evidence.majority import LEARNER, Cause
+from trex_paxos.health.evidence.majority import DORMANT, LEARNER, Cause
 from trex_paxos.health.finding import Finding
 from trex_paxos.health.fmt import age, plain, size
-from trex_paxos.health.judge import (
-    replicas,
-)
+from trex_paxos.health.judge import recovery, replicas
 from trex_paxos.health.judge.rules import apply_rules
 from trex_paxos.health.judge.verdict import WRITES_FAIL, noteworthy
 
@@ -24,7 +22,7 @@ from trex_paxos.health.judge.verdict import WRITES_FAIL, noteworthy
 def _problems(evidence: Evidence) -> dict[int, list[Cause | Finding]]:
     """For each voter: the reasons why it does not count towards a majority, followed by its other
     faults, such as a diverged state."""
-    alarms = list(replicas.voter_alarms(evidence))
+    alarms = [*replicas.voter_alarms(evidence), *recovery.given_up(evidence)]
     return {
         each.voter: [*each.causes, *(one for one in alarms if one.subject == f"voter {each.voter}")]
         for each in evidence.health.voters
@@ -44,7 +42,7 @@ def status_rows(evidence: Evidence) -> list[dict[str, object]]:
             "address": reply.address,
         }
         learns = any(cause.code == Code.VOTER_LEARNS for cause in each.causes)
-        if isinstance(status, Status):
+        if isinstance(status, Status) and voter not in judged.dormant:
             row |= {
                 "role": LEARNER if learns else status.role,
                 "promised": str(status.promised),
@@ -55,7 +53,7 @@ def status_rows(evidence: Evidence) -> list[dict[str, object]]:
                 "fsync p50/p99": f"{status.fsync_p50_us or '-'}/{status.fsync_p99_us or '-'} µs",
             }
         else:
-            row |= {"role": "silent"} | dict.fromkeys(
+            row |= {"role": DORMANT if status else "silent"} | dict.fromkeys(
                 ("promised", "accepted", "committed", "applied", "journal", "fsync p50/p99")
             )
         heard_now = "now" if voter == judged.leader else heard.get(voter)
@@ -79,7 +77,7 @@ def status_words(evidence: Evidence) -> list[str]:
         writes = f"It is not certain that writes succeed: {judged.why}."
     elif judged.writes is None:
         writes = f"It is unknown whether writes succeed: {judged.why}."
-    elif judged.is_majority_lost:
+    elif judged.is_majority_lost or judged.awaits_add:
         writes = f"Writes fail: {judged.why}."
     else:
         unseen = not judged.has_majority and any(each.is_silent for each in judged.voters)
@@ -160,6 +158,8 @@ def status_json(evidence: Evidence) -> list[dict[str, object]]:
                 "ending_certificates": plain(each.ending_certificates),
                 "listener_faults": [plain(fault) for fault in each.listener_faults],
                 "member_troubles": plain(each.member_troubles),
+                "dormancy": plain(each.dormancy),
+                "given_up": plain(each.given_up),
                 "differing_listeners": dict(each.differing_listeners),
             }
             objects.append(fields | common)

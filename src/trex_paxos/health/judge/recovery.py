@@ -1,0 +1,43 @@
+"""The health rules for data that a voter gave up when it followed a recovery (IP5)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from trex_paxos.health.codes import Code
+from trex_paxos.health.evidence.evidence import Evidence
+from trex_paxos.health.finding import Finding
+from trex_paxos.health.fmt import count, one_line
+
+
+def given_up(evidence: Evidence) -> Iterator[Finding]:
+    """Warn of each saved file with slots that the recovered cluster may be missing."""
+    for voter, status in evidence.statuses.items():
+        for each in status.given_up:
+            words = f"saved its data up to slot {count(each.slot)} in {one_line(each.file)}"
+            words += " before it followed a recovery"
+            if each.recovered:
+                words += f", whose data ends at slot {count(each.recovered)}"
+            advice = "The file may have acknowledged writes that the cluster has lost."
+            if each.recovered:  # else the cluster runs a user's own machine, and has no keys
+                advice += " `trex snapshot restore FILE --dry-run` shows how its keys differ."
+            yield Finding(
+                "snapshots", "warn", f"voter {voter}", words,
+                f"{advice} See docs/recovery.md. To clear this warning, move the file out of the "
+                "voter's directory.",
+                Code.DATA_GIVEN_UP, "has data that a recovery lost",
+            )  # fmt: skip
+
+
+def lost_revocations(evidence: Evidence) -> Iterator[Finding]:
+    """Name the certificates that such files have revoked, and that the cluster accepts."""
+    files = [each for status in evidence.statuses.values() for each in status.given_up]
+    if serials := sorted({serial for each in files for serial in each.revoked}):
+        yield Finding(
+            "certificates", "bad", "cluster",
+            "a recovery has lost the revocations of these certificates, so they are accepted "
+            f"again: {one_line(', '.join(serials))}",
+            "Run `trex cert revoke SERIAL` for each. Then check again, because the list may be "
+            "incomplete, and only then move the voters' before-recovery files.",
+            Code.REVOCATIONS_LOST, "accepts revoked certificates",
+        )  # fmt: skip
