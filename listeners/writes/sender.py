@@ -223,6 +223,8 @@ class WriteSender:
         return UnknownOutcomeError(str(error), READ_IT)
 
     def _driver(self) -> Driver:
+        if self.driver is None and self.agent:  # its listener has just used the same files
+            raise RefusedError(503, "unavailable", "The agent cannot read its credentials now")
         if self.driver is None:
             raise RefusedError(403, "no_credentials", _NO_CREDENTIALS)
         return self.driver

@@ -6,7 +6,6 @@ import asyncio
 import os
 import shutil
 import sqlite3
-import stat
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -17,7 +16,9 @@ import anyio
 import pytest
 
 from tests.agent.machine import request
+from tests.e2e.docs.fleet_site import SERVER_UNIT, WRITES
 from tests.helpers.command import Ran
+from tests.helpers.readme import run_block
 from tests.helpers.releases import VERSIONS, check_out
 from tests.helpers.waiting import SOON_S, until, until_async
 from tests.listeners.writes.answers import FORBIDDEN
@@ -271,34 +272,47 @@ def test_the_proxy_agent_takes_no_writes(tmp_path, monkeypatch):
 # --- a real agent ---------------------------------------------------------------------------------
 
 
-def start(machine, path):
-    """Start the agent with a certificate as in the fleet guide, and return a caller."""
+def start(machine):
+    """Start the agent with a certificate as in the fleet guide."""
     issue = "cert", "issue", "web", "--role", "writer", "--follow", "--prefix", "web/"
     assert Ran(*issue, "--out", machine.folder / "web").code == 0
-    machine.write("api", f'http_write = "unix:{path}"')
     machine.start("--credentials", machine.folder / "web")
-    caller = Caller(path)
-    machine.until(lambda: asyncio.run(caller.get("members")).status == 200)
-    return caller
+
+
+def writes_as_nobody(path, groups):
+    """The exit code of curl, which is 7 if it cannot connect."""
+    request = "-X", "PUT", "http://localhost/v1/config/web/a?wait=1m"
+    curl = shutil.which("curl"), "-q", "-fs", "--unix-socket", path, *request
+    return subprocess.run(curl, user=65534, group=65534, extra_groups=groups).returncode
 
 
 @pytest.mark.full
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
-@pytest.mark.parametrize("mode", [0o777, 0o2777])
-def test_only_a_setgid_directory_opens_the_socket_and_only_to_its_group(machine, run_dir, mode):
-    folder, group = run_dir.with_name("api"), 4711
-    folder.mkdir()
-    os.chown(folder, -1, group)
-    folder.chmod(mode)
+def test_the_guides_step_opens_the_socket_only_to_the_group_of_a_setgid_directory(machine, run_dir):
+    folder, group, unit = run_dir.with_name("api"), 4711, machine.folder / "trex.conf"
     run_dir.parent.chmod(0o755)
-    start(machine, folder / "s")
-
-    def connects(groups):
-        curl = shutil.which("curl"), "-qfs", "--unix-socket", folder / "s", "http://localhost/livez"
-        return subprocess.run(curl, user=65534, group=65534, extra_groups=groups).returncode == 0
-
-    assert not connects([])
-    assert connects([group]) == bool(mode & stat.S_ISGID)
+    unit.write_text(SERVER_UNIT)
+    machine.member("own", id="web/own")
+    start(machine)
+    block = WRITES
+    for there, here in {
+        "/var/lib/trex/api": folder,
+        "/etc/trex/agent.d": machine.files,
+        "/etc/systemd/system/web.service.d/trex.conf": unit,
+        "-o trex -g www-data": f"-g {group}",
+        "systemctl": "echo",
+        "ssh root@$host": "sh -c",
+    }.items():
+        block = block.replace(there, str(here))
+    path = f"{TREX.parent}:{os.environ['PATH']}"
+    run_block(block, machine.folder, MACHINES="web1", PATH=path)
+    assert "\nAfter=trex-agent.service" in unit.read_text()
+    assert writes_as_nobody(folder / "http.sock", [group]) == 0
+    folder.chmod(0o2755)
+    assert writes_as_nobody(folder / "http.sock", []) == 7
+    folder.chmod(0o755)
+    machine.do("reload")
+    assert writes_as_nobody(folder / "http.sock", [group]) == 7
 
 
 @pytest.mark.full
@@ -306,7 +320,9 @@ def test_holders_waiters_and_idempotency_keys_survive_a_reload_and_a_crash(
     machine, run_dir, trex_client
 ):
     machine.member("own", id="web/own")
-    caller, run = start(machine, run_dir.with_name("a b")), asyncio.run
+    caller, run = Caller(run_dir.with_name("a b")), asyncio.run
+    machine.write("api", f'http_write = "unix:{caller.address}"')
+    start(machine)
     machine.wait(own="up")
     assert run(caller.delete(f"leases/{trex_client.member('web/own').lease}")).error == FORBIDDEN
     status, body = request(machine.port, "/v1/config/web/a", "PUT")

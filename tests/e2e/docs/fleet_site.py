@@ -30,7 +30,7 @@ from trex_paxos.dashboard.local import Child
 
 GUIDE = README.parent / "docs" / "guides" / "fleet.md"
 VAULT_GUIDE = GUIDE.with_name("vault.md")
-*STEPS, DEPLOY = blocks("sh", GUIDE)
+*STEPS, DEPLOY, WRITES = blocks("sh", GUIDE)
 _BLOCKS = blocks("sh", VAULT_GUIDE)
 AUTHORITY, BIND, TRUST, SECOND_RULE, IMAGE, BOOT = _BLOCKS[:6]
 RENEW, REPLACE, ADD_ROOT, USE_ROOT, REMOVE_ROOT = _BLOCKS[6:11]

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import socket
 import tempfile
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from tests.helpers.waiting import until
 from tests.released.survey import ports
@@ -48,7 +51,8 @@ var = {{ site = "paris" }}
 pause = "10ms"
 deadline = "60s"
 """
-"""With ``DNS``, this has each key of the agent's file. The agent refuses unknown keys."""
+"""With ``DNS`` and ``WRITES``, this has each key of the file. The agent refuses unknown keys."""
+WRITES = 'http_write = "unix:{path}"'
 TEMPLATE = """{{ var.site }} {{ keys("col").our }}
 {% for ring in rings() %}{% for each in serving(ring) %}{{ each.number }} {% endfor %}{% endfor %}
 """
@@ -71,6 +75,21 @@ LATE_METRICS = (
 )
 
 
+class _Socket(NamedTuple):
+    """As a ``Port``, for :func:`ports.api`."""
+
+    name: str
+    path: str
+
+    def get(self, path: str) -> str:
+        with closing(HTTPConnection("localhost")) as connection:
+            connection.sock = socket.socket(socket.AF_UNIX)
+            connection.sock.settimeout(PATIENT_S)
+            connection.sock.connect(self.path)
+            connection.request("GET", path)
+            return connection.getresponse().read().decode()
+
+
 def tour(session: Session, cluster: Any) -> None:
     if not session.has("trex agent run"):
         return
@@ -87,6 +106,8 @@ def tour(session: Session, cluster: Any) -> None:
         return
     with tempfile.TemporaryDirectory() as folder:  # a socket's path has at most 107 bytes
         run_dir = "--run-dir", folder
+        if takes_writes := session.has("trex lock", "--permits"):  # as new as http_write
+            file.write_text(WRITES.format(path=f"{folder}/http.sock") + text)
         agent = cluster.start("agent", "trex_paxos.dashboard.cli", "agent", "run", file, *run_dir)
         until(Path("agent.reloaded").exists, PATIENT_S, explain=lambda: agent.output)
         until(lambda: _states(session, folder) == {"up"}, PATIENT_S, explain=lambda: agent.output)
@@ -94,6 +115,9 @@ def tour(session: Session, cluster: Any) -> None:
         session.lines.update(line for line in ports.api(port) if f"route {port.name} GET" in line)
         session.request(port, "GET /v1/ring/pick", "/v1/ring/pick?ring=agent&key=apple")
         ports.monitor(session, port, LATE_METRICS)
+        if takes_writes:
+            writes = ports.api(_Socket("trex agent http_write", f"{folder}/http.sock"))
+            session.lines.update(line for line in writes if line.startswith("route "))
         session.run(cluster, "agent reload", *run_dir)
         session.run(cluster, "agent unlist", "web", *run_dir)
         session.run(cluster, "agent relist", "web", *run_dir)

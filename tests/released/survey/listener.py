@@ -92,6 +92,7 @@ def _requests(session: Session, web: Port) -> None:
     if granted := session.request(web, "POST /v1/leases", body={"ttl_ms": 600_000}):
         lease = f"/v1/leases/{granted['lease']}"
         session.request(web, "POST /v1/leases/{lease}/renew", f"{lease}/renew")
+        session.request(web, "GET /v1/leases/{lease}", lease)
         session.request(web, "DELETE /v1/leases/{lease}", lease)
     session.request(web, f"GET {key}", "/v1/config/binary?read=linearizable")
     session.request(web, f"GET {key}", "/v1/config/nothing")
@@ -117,6 +118,7 @@ def _holders(session: Session, web: Port) -> None:
             asked = f"{path}/web?lease={next(unused)}"
             session.request(web, f"PUT {path}/{{name}}", asked, {"value": value})
         session.request(web, f"GET {path}/{{name}}", f"{path}/web")
+        session.request(web, f"GET {path}")
     own = f"reports?lease={next(unused)}"
     session.request(web, "PUT /v1/registrations/{id}", f"/v1/registrations/{own}", {"zone": "b"})
     session.request(web, "PUT /v1/health/{id}", f"/v1/health/{own}", {"status": "passing"})

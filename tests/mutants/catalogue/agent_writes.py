@@ -1,0 +1,92 @@
+"""Mutants of the agent's socket for writes, and of the checks that its routes share."""
+
+from tests.mutants.tree import one
+
+WRITES = "src/trex_paxos/agent/writes.py"
+REGISTRATIONS = "listeners/writes/registrations.py"
+OF_AGENT = "agent/test_writes.py::test_"
+OF_OTHERS = OF_AGENT + "no_caller_changes_another_machines_member"
+OF_NAMES = "listeners/writes/test_names_and_lists.py::test_"
+
+MUTANTS = (
+    one(
+        "socket-writes-members",
+        "the agent's socket changes members only through registrations",
+        WRITES,
+        'kind == "member" or (kind == "lease" and name)',
+        'kind == "lease" and name',
+        OF_OTHERS + "[with-prefix-0]",
+    ),
+    one(
+        "socket-revokes-in-txn",
+        "a transaction at the agent's socket revokes no lease",
+        WRITES,
+        'kind == "member" or (kind == "lease" and name)',
+        'kind == "member"',
+        OF_OTHERS + "[unlimited-0]",
+    ),
+    one(
+        "socket-revokes-others",
+        "the agent's socket does not revoke the lease of another machine's member",
+        WRITES,
+        "member.lease == lease or ",
+        "",
+        OF_OTHERS + "[with-prefix-0]",
+    ),
+    one(
+        "socket-revokes-kept",
+        "nor the lease of another machine's member with a grace period",
+        WRITES,
+        " or member.attributes.get(LEASE) == number",
+        "",
+        OF_OTHERS + "[with-prefix-600000]",
+    ),
+    one(
+        "socket-reports-for-others",
+        "the agent's socket takes no report for another machine's member",
+        REGISTRATIONS,
+        "if agent and not is_of_agent(found, agent):",
+        "if False:",
+        OF_OTHERS + "[with-prefix-0]",
+    ),
+    one(
+        "socket-open-without-setgid",
+        "only a setgid directory opens the agent's socket to its group",
+        "src/trex_paxos/agent/life.py",
+        "folder.st_mode & stat.S_ISGID and ",
+        "",
+        OF_AGENT + "the_guides_step_opens_the_socket_only_to_the_group_of_a_setgid_directory",
+    ),
+    one(
+        "socket-without-budget",
+        "large writes at the agent's socket wait for each other",
+        WRITES,
+        "while self._free < size:",
+        "while False:",
+        OF_AGENT + "a_budget_serves_in_order_and_forgets_who_gave_up",
+    ),
+    one(
+        "socket-path-renamed",
+        "a path that differs from X-TRex-Name does nothing",
+        "listeners/http/app.py",
+        "            check_repeated_name(request)\n",
+        "",
+        OF_NAMES + "a_path_that_differs_from_the_repeated_name_does_nothing",
+    ),
+    one(
+        "socket-lists-all-locks",
+        "a list of locks has only what the caller may read",
+        "listeners/http/resources.py",
+        " if access.has(place[1])",
+        "",
+        OF_NAMES + "lists_have_the_holders_and_waiters_that_the_caller_may_read",
+    ),
+    one(
+        "socket-strict-serves",
+        "a strict member that reports a failure gets no requests",
+        REGISTRATIONS,
+        "Cause.BROKEN if marks.strict else None",
+        "None",
+        "listeners/writes/test_registrations.py::test_a_strict_member_is_found_only_while_it_passes",
+    ),
+)
