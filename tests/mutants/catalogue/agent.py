@@ -28,7 +28,7 @@ MUTANTS = (
     one("agent-follows-link", ROOT, CONTROL, "write_whole(marker, [], synced=False)", "marker.touch()", INSIDE),
     one("agent-any-name", ROOT, CONTROL, "    check_name(name)\n", "", INSIDE),
     one("agent-any-address", LOCAL, READING, "if not is_loopback(host):", "if not host:", TEST + "the_port_is_local"),
-    one("agent-no-guard", LOCAL, PORT, "Guarded(reads, guard)", "reads", READS),
+    one("agent-no-guard", LOCAL, PORT, "Guarded(app, guard)", "app", READS),
     one("dns-allows-all", ASKERS, DNS + "port.py", "address.is_loopback or", "True or", OF_DNS + "test_port.py::test_only_loopback_and_allow_may_ask"),
     one("dns-answers-the-refused", ASKERS, DNS + "answers.py", "not is_allowed or ", "", OF_DNS + "test_answers.py::test_what_is_refused"),
     one("dns-denies-from-store", "a stored state proves no absence", DNS + "answers.py", "if not view.confirmed:", "if False:", OF_DNS + "test_answers.py::test_a_stored_state_denies_nothing"),

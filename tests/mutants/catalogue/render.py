@@ -43,7 +43,7 @@ MUTANTS = (
     one("render-json-text", TEXT, PARSING, "guarded(str(value), origin)", "value", NO_JSON_PATH),
     one("render-json-name", TEXT, PARSING, "_parsed(name, origin)", "name", NO_JSON_PATH),
     one("render-json-tree", TEXT, PARSING, "_MemberJsonTree(value, origin)", "value", NO_JSON_PATH),
-    one("render-any-host", TEXT, MEMBERS, "why_no_host(host) or ", "", NO_PATH),
+    one("render-any-host", TEXT, "trex_core/addresses.py", "why_no_host(host) or ", "", NO_PATH),
     one(
         "render-any-name",
         TEXT,
