@@ -27,7 +27,8 @@ for await (const { name, slot, changes } of listener.events("kind=member")) {
       else if (isDeepStrictEqual(rows.get(id), known)) rows.delete(id);
     }
   }
-  const [came, left] = [[], []];
+  const came = [];
+  const left = [];
   for (const [id, row] of rows) {
     if (row) members.set(id, row);
     else members.delete(id);

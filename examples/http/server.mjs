@@ -2,6 +2,7 @@
 //
 //   node server.mjs ID HOST:PORT LISTENER...
 //
+// A listener is a URL, or unix:PATH such as the agent's socket.
 // It is failing while the file in FAIL_FILE exists. At SIGTERM it goes out of service, and then
 // exits. For https, set TREX_CREDENTIALS. TTL_MS sets the time of the lease.
 
@@ -17,7 +18,7 @@ if (listeners.length === 0) {
 }
 const { FAIL_FILE = "", TREX_CREDENTIALS, TTL_MS = 10_000 } = process.env;
 
-const [, host, port] = address.match(/^\[?(.*?)\]?:(\d+)$/);
+const [, host, port] = address.match(/^\[?(.*?)\]?:(\d+)$/) ?? [];
 const server = createServer((_, response) => response.end(`${id}\n`)).listen(Number(port), host);
 await once(server, "listening");
 

@@ -1,4 +1,4 @@
-// Locks and elections, by the rules in docs/http-clients.md. Programs use them through trex.mjs.
+// Locks and elections, by the rules in ../README.md. Programs use them through trex.mjs.
 
 import { TTL_MS, withLease } from "./lease.mjs";
 import { PAUSE_MS, bodyOf, failure, pause } from "./transport.mjs";

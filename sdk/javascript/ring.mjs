@@ -1,4 +1,4 @@
-// Routes keys as Python's `pick` does. The formula is in docs/http-clients.md.
+// Routes keys as Python's `pick` does. The formula is in ../README.md.
 // Tokens have 64 bits, so they are BigInts: a Number would round them.
 
 import { createHash } from "node:crypto";
@@ -97,18 +97,19 @@ export class Ring {
   // 300 members have over 100,000 tokens. To hash and sort all at each change would stall the
   // program, so the tokens of members that keep their place are taken from the earlier ring.
   #sortedEntries(earlier) {
+    const [places, entries] = earlier ? [earlier.#places, earlier.#entries] : [new Map(), []];
     const unmoved = new Set();
     const added = [];
     for (const [id, place] of this.#places) {
-      if (isDeepStrictEqual(place, earlier?.#places.get(id))) {
+      if (isDeepStrictEqual(place, places.get(id))) {
         unmoved.add(id);
         continue;
       }
       const tokens = place.explicit?.map(BigInt) ?? derivedTokens(id, place.count);
       for (const token of tokens) added.push({ token, id });
     }
-    if (added.length === 0 && unmoved.size === earlier?.#places.size) return earlier.#entries;
-    const kept = earlier?.#entries.filter(({ id }) => unmoved.has(id)) ?? [];
+    if (added.length === 0 && unmoved.size === places.size) return entries;
+    const kept = entries.filter(({ id }) => unmoved.has(id));
     return kept.concat(added).sort(byTokenAndId);
   }
 }

@@ -1,8 +1,14 @@
 from __future__ import annotations
 
+from contextlib import ExitStack, closing
+from itertools import count
+
 import pytest
 
+from tests.listeners.writes.languages import open_site
 from tests.sdk.drivers import HERE, build_go, driving, need
+from tests.sdk.servers import Agent
+from trex_paxos.admin.ports import PortBlock
 
 
 @pytest.fixture(scope="session")
@@ -21,3 +27,23 @@ def trex(request):
     """A driver for each language in turn."""
     with driving(request.getfixturevalue(f"{request.param}_driver")) as driver:
         yield driver
+
+
+@pytest.fixture(scope="module")
+def site():
+    with open_site(1) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def agent(site):
+    made = Agent(site, "agent")
+    made.wait()
+    return made
+
+
+@pytest.fixture(scope="module")
+def ports():
+    """Free ports, each for one use."""
+    with ExitStack() as stack:
+        yield (port for _ in count() for port in stack.enter_context(closing(PortBlock())).ports)

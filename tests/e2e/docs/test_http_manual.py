@@ -43,7 +43,7 @@ def test_its_commands_print_what_stands_below_them(cluster, tmp_path):
         r"^```sh\n([^`]*)```\n(?:\n```(?:json|text)\n([^`]*)```)?", text, re.MULTILINE
     )
     (start, _), *rest = shown
-    assert len(rest) == len(blocks("sh", MANUAL)) - 1 == 7
+    assert len(rest) == len(blocks("sh", MANUAL)) - 1 == 6
     environment = {**cluster.environment, "PATH": f"{BIN}:{os.environ['PATH']}"}
     program, *arguments = start.split()
     assert program == "trex-listener"
@@ -65,8 +65,8 @@ def test_its_commands_print_what_stands_below_them(cluster, tmp_path):
             curl.kill()
         assert bare("".join(lines)) == bare(output)
     if NODE:
-        (program,) = blocks("js", MANUAL)
-        program = program.replace("./trex.mjs", (PACKAGE / "trex.mjs").as_uri())
+        program, _resigning = blocks("js", MANUAL)  # tests/sdk runs the second
+        program = program.replace("trex-paxos", (PACKAGE / "trex.mjs").as_uri())
         (tmp_path / "lock.mjs").write_text(program)
         assert bare(run_block("node lock.mjs", tmp_path, **environment)) == "fencing token 0"
 

@@ -14,7 +14,7 @@ from tests.tooling.parts import TABLE_OF_FORMATS
 
 ROOT = README.parent
 MANUAL = sorted(ROOT.glob("docs/**/*.md"))
-FOLDERS = ("benchmarks", "deploy", "docs", "examples", "tests")
+FOLDERS = ("benchmarks", "deploy", "docs", "examples", "sdk", "tests")
 PAGES = sorted([*ROOT.glob("*.md"), *(p for each in FOLDERS for p in ROOT.glob(f"{each}/**/*.md"))])
 INDEX = ROOT / "docs" / "README.md"
 CELL_WORDS_MAX = 30

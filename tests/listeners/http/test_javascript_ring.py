@@ -89,8 +89,8 @@ async def test_javascript_picks_as_python_does_on_drawn_rings(here):
 
 
 async def test_the_manual_has_true_test_vectors(here):
-    page = (README.parent / "docs" / "http.md").read_text()
-    section = page.split("## Route without a request")[1].split("\n## ")[0]
+    page = (README.parent / "sdk" / "README.md").read_text()
+    section = page.split("## Compute the ring")[1].split("\n## ")[0]
     members = re.findall(r"\| `(.+)` \| (\d) \| `(\w+)` \| (\d+) \| (\d+) \|", section)
     keys = re.findall(r"\| `(.+)` \| (\d+) \| `(.+)` \| (true|false) \|", section)
     assert (len(members), len(keys)) == (3, 4)

@@ -1,12 +1,10 @@
-"""The JavaScript module in ``examples/http``, with real listeners."""
+"""The JavaScript package and ``examples/http/server.mjs``, with real listeners."""
 
 from __future__ import annotations
 
 import shutil
-import socket
-import subprocess
 import sys
-from contextlib import ExitStack, closing
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -143,40 +141,3 @@ def test_a_server_that_fails_hangs_or_dies_leaves_pick_dns_and_a_file(has_old_vo
         serving(1, 2, 3)
         assert server.terminate(SOON_S) == 0
         assert client.member("web/3") is None
-
-
-def test_a_write_is_not_repeated_at_another_listener(tmp_path):
-    """Only the first listener knows the write's Idempotency-Key, so it could be applied twice."""
-    program = """
-        await trex.ask("POST", "/v1/txn", {}).catch((error) => console.log(error.code));
-    """
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        server.settimeout(SOON_S)
-        addresses = f"unix:{tmp_path}/none", f"http://127.0.0.1:{server.getsockname()[1]}"
-        with subprocess.Popen([*javascript(program), *addresses], stdout=subprocess.PIPE) as node:
-            try:
-                with server.accept()[0] as connection:
-                    assert connection.recv(4096).startswith(b"POST /v1/txn")
-                assert node.communicate(timeout=SOON_S)[0] == b"outcome_unknown\n"
-            finally:
-                node.kill()
-
-
-@pytest.mark.parametrize(
-    "comment",
-    [b": heartbeat\nid: 7\nage: 20.000", b": the voters have not confirmed this slot yet"],
-    ids=["old", "behind"],
-)
-def test_a_watch_leaves_a_listener_that_is_cut_off(comment):
-    program = 'for await (const { slot } of trex.watch("")) console.log(slot);'
-    head = b"HTTP/1.1 200 OK\r\n\r\n: heartbeat\nid: 6\nage: 0.100\n\n"
-    change = b'event: change\nid: 7\ndata: {"slot":7,"changes":[]}\n\n'
-    with ExitStack() as stack:
-        servers = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2)]
-        addresses = [f"http://127.0.0.1:{server.getsockname()[1]}" for server in servers]
-        node = stack.enter_context(subprocess.Popen([*javascript(program), *addresses]))
-        stack.callback(node.kill)
-        servers[0].settimeout(SOON_S)
-        servers[1].settimeout(15)  # after 20 s of silence, the watch would leave anyway
-        stack.enter_context(servers[0].accept()[0]).sendall(head + change + comment + b"\n\n")
-        assert b"last-event-id: 7\r\n" in stack.enter_context(servers[1].accept()[0]).recv(4096)
