@@ -90,6 +90,13 @@ check:
     .venv/bin/lint-imports --no-cache
     .venv/bin/python -m pytest -q -p no:cacheprovider tests/tooling/test_house.py
 
+# the packages in sdk/: TypeScript, `go vet`, and their scripted scenes with Go's race detector. It needs Node.js 26, Go and gcc
+check-sdk:
+    .ci/build-sdk
+    build/typescript/node_modules/.bin/tsc --project tests/sdk
+    ! gofmt -l sdk examples/http tests/sdk | grep .
+    .venv/bin/python -m pytest -q -n 6 --dist worksteal tests/sdk/test_scripted.py tests/sdk/test_javascript.py
+
 # make the sources look as `check` wants them
 fmt:
     .venv/bin/ruff check --fix-only --quiet .

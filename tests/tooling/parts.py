@@ -70,6 +70,7 @@ AGENTS = (
     "*agent*",
     "*render*",
     "*dns*",
+    "sdk/*",
     "e2e/docs/test_authority_life.py",
     "e2e/docs/test_fleet_*",
     "e2e/docs/test_proxy_*",
@@ -84,6 +85,7 @@ PAGES = (
     "tooling/manual/test_generated.py",
     "tooling/manual/test_website.py",
 )
+HTTP_PAGES = ("e2e/docs/test_http_manual.py", "e2e/stream/test_http.py", *PAGES)
 
 PARTS = {
     "agent": Part(("*/agent/*",), AGENTS, ("members",)),
@@ -149,9 +151,13 @@ PARTS = {
     "the checker of histories": Part(("tests/linear/*",), ("*linear*",), ("linear",)),
     "the lowest libraries": Part(("tests/tooling/lowest.py",), recipes=("test-lowest",)),
     "new environments": Part(("tests/tooling/pythons.py",), recipes=("test-readme",)),
+    "the packages for JavaScript and Go": Part(
+        ("sdk/*", "tests/sdk/*"),
+        ("sdk/*", "*javascript*", "*example*", "*/test_mixed_holders.py", *HTTP_PAGES),
+    ),
     "the manual": Part(
         ("docs/*", "examples/*", "README.md"),
-        ("e2e/docs/*", "e2e/runbooks/*", "*guide*", "*manual*", "*example*", *PAGES),
+        ("e2e/docs/*", "e2e/runbooks/*", "*guide*", "*manual*", "*example*", "sdk/*", *PAGES),
     ),
     "the files to deploy": Part(
         ("deploy/*", "src/trex_paxos/version.py"),

@@ -16,7 +16,14 @@ from tests.tooling.repository import Repository
 from tests.tooling.versions import PROJECT
 
 ROOT = Path(__file__).parents[2]
-GATE = ["trex demo", "just test", "just check", "just test-image-python", "just test-slow"]
+GATE = [
+    "trex demo",
+    "just test",
+    "just check",
+    "just test-image-python",
+    "just check-sdk",
+    "just test-slow",
+]
 FULL = [
     *GATE,
     "just coverage",
@@ -40,6 +47,7 @@ PINS = (ROOT / ".ci/constraints.txt").read_text().splitlines()
 PROGRAMS = """
 provide_for_gate() { echo provide gate >>calls; }
 provide_for_full_run() { echo provide full >>calls; }
+provide_for_sdk_in_background() { :; }
 """
 
 
