@@ -19,6 +19,7 @@ from tests.simulator import options
 from tests.simulator.fleets import scenes as fleets
 from tests.simulator.members import storm
 from tests.simulator.overload import scene, voters
+from tests.simulator.recoveries.world import RecoveryWorld
 from tests.simulator.sickness import SickWorld
 from tests.simulator.staleness import world as staleness
 from tests.simulator.two_faults import TwoFaultsWorld
@@ -68,6 +69,11 @@ def _sickness(world_type, seed) -> Played:
     world = world_type(seed)
     world.run()
     return Played(Counter([world.name]), world.missed, world.name)
+
+
+def _recoveries(seed, **given) -> Played:
+    world = RecoveryWorld(seed, **given).run()
+    return Played(world.counts, note=world.result())
 
 
 def _overload(play, seed, **given) -> Played:
@@ -162,6 +168,13 @@ SIMULATORS = {
         partial(_paxos, options.draw_sick),
         short_seeds=50,
         night_seeds=10_000,
+        options=OF_PAXOS,
+    ),
+    "recoveries": Simulator(
+        "disks are lost, and rival operators recover the cluster in place, amid cuts and crashes",
+        _recoveries,
+        short_seeds=40,
+        night_seeds=3_000,
         options=OF_PAXOS,
     ),
     "sickness": Simulator(

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from tests.simulator.process import cluster_of, holder_of
 from tests.simulator.voter import REAL_TICK_MS, Voter
+from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.paxos.state import Event, Receive, Record, Tick
 from trex_paxos.core.wire.messages import ClientReply, Seat
 from trex_paxos.voters.net.address_book import AddressBook
@@ -54,7 +55,7 @@ class AdministeredVoter(Voter):
     def start(self) -> None:
         """Recover from the disk and run."""
         super().start()
-        me, cluster = self.address, cluster_of(self.world)
+        me, cluster = self.address, self._cluster_file()
         keys = {voter: bytes([voter]) * 32 for voter in self.world.voter_ids}
         seat = Seat(me, self.incarnation, keys[me], f"10.0.0.{me}", 1, 2, 3)
         self._seats = AddressBook(cluster, seat, self.state.eras)
@@ -69,6 +70,9 @@ class AdministeredVoter(Voter):
             self._stalls,
             self.successors,
         )
+
+    def _cluster_file(self) -> ClusterConfig:
+        return cluster_of(self.world)
 
     def _is_up(self, voter: int) -> bool:
         return self.world.voters[voter].up
