@@ -29,6 +29,12 @@ GAPS_ADVICE: Final = (
     "Either its receive buffer is too small (net.core.rmem_max), its machine is overloaded, or the "
     "network loses packets."
 )
+BALLOTS: Final = (
+    "A ballot numbers one attempt to lead, as **era.round.voter**. The *era* grows when the set of "
+    "voters changes, the *round* grows with each attempt, and the *voter* is the candidate. "
+    "Ballots are compared in that order. A candidate leads once a majority has promised to follow "
+    "its ballot, until a higher one is promised."
+)
 
 
 def _open_span(view: View, voter: int) -> Span | None:
@@ -51,15 +57,16 @@ def _list(found: Sequence[Finding]) -> str:
 
 
 _ROLES: Final = {
-    "leader": "This voter **leads**: it alone proposes, each command in the next free slot, and "
-    "counts a slot as *committed* once a majority has the slot on disk.",
-    "candidate": "This voter **stands for election**: it asks a majority to promise that they "
+    "leader": "This voter is the **leader**: it alone proposes, each command in the next free "
+    "slot, and counts a slot as *committed* once a majority has the slot on disk.",
+    "candidate": "This voter is a **candidate**: it asks a majority to promise that they "
     "accept nothing under a lower ballot, and to report what they have accepted, so that nothing "
     "committed is lost.",
-    "polling": "This voter **asks** whether the others still hear a leader. It stands for election "
-    "only if a majority does not, so a voter that is merely cut off disturbs nobody.",
-    LEARNER: "This voter **copies the log**: it does not vote.",
-    "follower": "This voter **follows**: it writes what the leader proposes to its disk and "
+    "polling": "This voter is **polling**: it asks whether the others still hear a leader. It "
+    "becomes a candidate only if a majority does not, so a voter that is merely cut off disturbs "
+    "nobody.",
+    LEARNER: "This voter is a **learner**: it copies the log, and does not vote.",
+    "follower": "This voter is a **follower**: it writes what the leader proposes to its disk and "
     "confirms the proposal. Its answer counts towards the majority.",
 }
 
@@ -79,6 +86,8 @@ def explain_voter(view: View, voter: int) -> str:
     lines.append(_list(own or of_all))
     lines.append(_restart_words(judged, voter))
     digest = known.digest
+    if voter in view.dormant:
+        return "\n\n".join(lines)  # it has no figures
     if digest is None or known.heard_ms is None:
         lines.append(
             "It has not been heard from since this dashboard started. The other voters can work "
@@ -147,7 +156,7 @@ def explain_ballot(view: View, ballot: str) -> str:
     for span in spans:
         if span.role not in ("candidate", "leader"):
             continue
-        verb = "led" if span.role == "leader" else "stood"
+        verb = "led" if span.role == "leader" else "was a candidate"
         until = "until now" if span.to_ms is None else f"to {fmt.moment(span.to_ms, millis=True)}"
         length = fmt.age((view.now_ms if span.to_ms is None else span.to_ms) - span.from_ms)
         why = f": {as_markdown(span.why)}" if span.why else ""
@@ -155,7 +164,7 @@ def explain_ballot(view: View, ballot: str) -> str:
             f"- voter {span.voter} {verb} from {fmt.moment(span.from_ms, millis=True)} {until} "
             f"({length}){why}"
         )
-    lines.append("\n".join(story) or "No voter was seen to stand or lead under this ballot.")
+    lines.append("\n".join(story) or "No candidate or leader was seen under this ballot.")
     bound = [
         each.voter for each in view.voters if each.digest and str(each.digest.promised) == ballot
     ]
@@ -174,11 +183,7 @@ def explain_ballot(view: View, ballot: str) -> str:
             f"Of the newest slots, {fmt.count(slots[0])} to {fmt.count(slots[-1])} were first "
             "proposed under this ballot."
         )
-    lines.append(
-        "A ballot is the number under which a voter stands for election: era, round, voter. The "
-        "higher one wins, and no two voters ever use the same. A voter leads once a majority has "
-        "promised to follow its ballot, until a higher one is promised."
-    )
+    lines.append(BALLOTS)
     return "\n\n".join(lines)
 
 

@@ -139,7 +139,8 @@ def dash(
         typer.Option(
             "--admin",
             envvar="TREX_DASH_ADMIN",
-            help="Allow actions: hand leadership over, take a snapshot.",
+            help="Allow actions: hand leadership over, take a snapshot, drain a member, revoke a "
+            "lease.",
         ),
     ] = False,
     theme: Annotated[

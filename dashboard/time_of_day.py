@@ -9,6 +9,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
+from trex_paxos.dashboard.state.elections import with_elections
 from trex_paxos.dashboard.state.event_log import FOLD_GAP_MS, folded
 from trex_paxos.dashboard.state.view import View
 from trex_paxos.health import fmt
@@ -47,9 +48,10 @@ def explain_time(view: View, clock: str) -> str:
         for span in view.spans
         if span.role == "leader" and span.from_ms <= at_ms <= (span.to_ms or view.now_ms)
     ]
-    before = folded([line for line in view.log if line.at_ms < at_ms])
+    log = with_elections(view)
+    before = folded([line for line in log if line.at_ms < at_ms])
     # A repeat of an hour later must not take an event away from the time that was asked for.
-    after = folded([line for line in view.log if line.at_ms >= at_ms], FOLD_GAP_MS)
+    after = folded([line for line in log if line.at_ms >= at_ms], FOLD_GAP_MS)
     if before:
         parts += ["**Before**", _listed(before[-EVENTS_BEFORE:], at_ms)]
     else:

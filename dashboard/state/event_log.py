@@ -44,7 +44,18 @@ def _without_oldest(log: list[LogLine]) -> list[LogLine]:
         return log[surplus:]
     end = flood[surplus]
     older = [line for line in log[:end] if not line.summary and line.words != DROPPED]
-    return [*older, LogLine(log[end].at_ms, "info", "dashboard", DROPPED), *log[end:]]
+    return [*older, LogLine(log[end].at_ms, "warn", "dashboard", DROPPED), *log[end:]]
+
+
+def without_notes(log: Iterable[LogLine], own_name: str) -> list[LogLine]:
+    """``log`` without the lines about the dashboard, except for its faults and their ends, and
+    without those about its listener ``own_name``."""
+    return [
+        line
+        for line in log
+        if (line.subject, line.level) != ("dashboard", "info")
+        and line.subject != f"listener {own_name}"
+    ]
 
 
 def folded(log: Sequence[LogLine], repeat_gap_ms: int = REPEAT_GAP_MS) -> list[LogLine]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
@@ -20,12 +21,9 @@ class PastAwaited(msgspec.Struct, frozen=True, tag=True):
     error: str = ""
 
     def line(self) -> LogLine:
-        """The line for the event log."""
-        if self.error:
-            words = f"could not read earlier events. Restart it to retry: {shortened(self.error)}"
-            return LogLine(self.at_ms, "warn", "dashboard", words)
-        words = "is fetching earlier events from the voters …"
-        return LogLine(self.at_ms, "info", "dashboard", words, is_provisional=True)
+        """The line about ``error`` for the event log."""
+        words = f"could not read earlier events. Restart it to retry: {shortened(self.error)}"
+        return LogLine(self.at_ms, "warn", "dashboard", words)
 
 
 class PastRead(msgspec.Struct, frozen=True, tag=True):
@@ -50,7 +48,7 @@ def with_past(
     lines = [
         *_leader_lines([*past.leaders, *reported], opened_ms),
         *(line for line in moves if (line.subject, line.words) not in seen_live),
-        LogLine(opened_ms, "info", "dashboard", f"was opened. {_reach(past, opened_ms)}"),
+        LogLine(opened_ms, "info", "dashboard", "was opened"),
     ]
     return inserted(kept, lines)
 
@@ -69,8 +67,10 @@ def _leader_lines(leaders: Iterable[tuple[Ballot, int]], opened_ms: int) -> Iter
         before = ballot
 
 
-def _reach(past: PastRead, opened_ms: int) -> str:
+def reach(past: PastRead) -> str:
+    """The end of a sentence that begins with "Events", and says how far back they are known."""
     first = "the first slot" if past.from_slot <= 1 else f"slot {fmt.count(past.from_slot)}"
     if not past.from_ms:
-        return f"Nothing is known before {first}"
-    return f"Events reach back {fmt.age(opened_ms - past.from_ms)}, to {first}"
+        return f"reach back to {first}"
+    began = time.strftime("%Y-%m-%d %H:%M", time.localtime(past.from_ms / 1000))
+    return f"reach back to {began}, {first}"

@@ -15,12 +15,13 @@ from trex_paxos.core.metadata.rings.specs import RingSpec
 from trex_paxos.core.wire.messages import Ballot, MemberTrouble, VoterDigest
 from trex_paxos.dashboard.state.event_log import inserted
 from trex_paxos.dashboard.state.member_moves import MemberMoved
-from trex_paxos.dashboard.state.past import PastAwaited, PastRead, with_past
+from trex_paxos.dashboard.state.past import PastAwaited, PastRead, reach, with_past
 from trex_paxos.dashboard.state.service_view import ServiceView, with_page
 from trex_paxos.health import fmt
 from trex_paxos.health.evidence.heard import (
     Answered,
     Clock,
+    Dormant,
     Followed,
     Heard,
     LogLine,
@@ -151,6 +152,8 @@ class View(Heard, frozen=True):
     """The statistics of each second, ascending and without gaps, up to the current second."""
     log: tuple[LogLine, ...] = ()
     """The event log, the oldest line first."""
+    reach: str = ""
+    """How far back the event log reaches, in words."""
     voter_lines: tuple[int, int] = (0, 0)
     """The current minute, and the number of log lines about voters in that minute."""
     service: ServiceView | None = None
@@ -177,7 +180,9 @@ def reduce(view: View, event: Event) -> View:
             return _count(_logged(hear(view, event)), view.now_ms // 1_000, 0)
         case Fixed():
             return _fixed(view, event)
-        case Reported() | Followed() | Opened() | PastLed() | Paused() | Answered() | Trouble():
+        case Reported() | Followed() | Opened() | PastLed() | Paused() | Trouble():
+            return _logged(hear(view, event))
+        case Answered() | Dormant():
             return _logged(hear(view, event))
         case Jumped():
             about = f"{fmt.count(event.from_slot + 1)} to {fmt.count(event.to_slot)}"
@@ -187,11 +192,14 @@ def reduce(view: View, event: Event) -> View:
             return _add_line(view, _with(line, topic="took slots"))
         case MemberMoved():
             return _add_line(view, event.line(earliest_ms=view.since_ms))
+        case PastAwaited(error=""):
+            return _with(view, reach="from earlier are being fetched …")
         case PastAwaited():
-            return _add_line(view, event.line())
+            return _add_line(_with(view, reach=""), event.line())
         case PastRead():
             leaders = ((span.ballot, span.from_ms) for span in view.spans if span.role == "leader")
-            return _with(view, log=with_past(view.log, event, leaders, view.since_ms))
+            log = with_past(view.log, event, leaders, view.since_ms)
+            return _with(view, log=log, reach=reach(event))
         case RingsRead():
             return _with(view, rings=event)
         case GroupsRead():
@@ -227,7 +235,7 @@ def _add_line(view: View, line: LogLine) -> View:
             return view
         if had > VOTER_LINES_MAX:
             text = "omits further voter events this minute"
-            line = LogLine(line.at_ms, "info", "dashboard", text, topic=text)
+            line = LogLine(line.at_ms, "warn", "dashboard", text, topic=text)
     return _with(view, log=inserted(view.log, [line]))
 
 

@@ -52,8 +52,8 @@ TODAY_MS: Final = 20 * 3_600_000
 
 VALUE_COLUMNS: Final = (Column("value", "value", 1, grows=10_000),)
 HISTORY_COLUMNS: Final = (
-    Column("slot", "slot", 9, right=True),
-    Column("time", "time", 10),
+    Column("slot", "slot", 7, right=True),
+    Column("time", "time", 8),
     Column("by", "by", 16, rank=1, grows=12),
     Column("history", "value", 12, grows=10_000),
 )

@@ -37,9 +37,8 @@ from trex_paxos.health.fmt import (
 from trex_paxos.listeners.listener import Listener
 
 COLUMNS: Final = (
-    Column("key", "key", 24, grows=12),
-    Column("keys", "keys", 7, right=True),
-    Column("value", "value", 16, rank=1, grows=PREVIEW_CHARS),
+    Column("key", "key", 20, grows=16),
+    Column("value", "value", 14, grows=PREVIEW_CHARS),
 )
 INDENTS_MAX: Final = 6
 """A deeper row is not indented further, and shows the depth as a number."""
@@ -265,15 +264,14 @@ all keys at a past slot, use the slider of the SQL tab.
             sign = "-" if self._keys.is_open(row) else "+"
             return (
                 (f"{indent}{sign} {delimited(row.name)}", "strong"),
-                (count(self._keys.count(row)), ""),
-                ("", ""),
+                (f"({plural(self._keys.count(row), 'key')})", "dim"),
             )
         name, style = (delimited(row.name), "") if row.name else ("(this prefix)", "dim")
         entry = self._state.config.get(row.path)
         if entry is None:
-            return (f"{indent}✗ {name}", "warn"), ("", ""), ("deleted", "warn")
+            return (f"{indent}✗ {name}", "warn"), ("deleted", "warn")
         value = not_text(entry.raw) if isinstance(entry, BytesEntry) else entry.value
-        return (f"{indent}  {name}", style), ("", ""), (delimited(value)[:PREVIEW_CHARS], "")
+        return (f"{indent}  {name}", style), (delimited(value)[:PREVIEW_CHARS], "")
 
     @on(RowTable.Moved)
     def _moved(self) -> None:

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import ClassVar, Final
 
+from textual import on
 from textual.app import ComposeResult
+from textual.binding import Binding, BindingType
+from textual.widgets import Input
 
 from trex_paxos.core.metadata.claims import NO_CLAIMS, Claims
 from trex_paxos.core.metadata.commands import Claim
+from trex_paxos.dashboard.durations import Durations
 from trex_paxos.dashboard.feed import Feed, last_state
 from trex_paxos.dashboard.state.view import View
+from trex_paxos.dashboard.tabs.list_pane import FilterInput
 from trex_paxos.dashboard.widgets.columns import Column
 from trex_paxos.dashboard.widgets.pane import Pane, Subject
 from trex_paxos.dashboard.widgets.panel import Panel
@@ -18,16 +23,18 @@ from trex_paxos.health.fmt import as_markdown, count, delimited, plural
 
 COLUMNS: Final = (
     Column("turn", "turn", 11),
+    Column("for", "for", 7, right=True),
     Column("kind", "kind", 8, rank=2),
-    Column("name", "name", 16, grows=40, is_name=True),
-    Column("value", "value", 14, grows=24, is_name=True),
+    Column("name", "name", 12, grows=44, is_name=True),
+    Column("value", "value", 8, grows=30, is_name=True),
     Column("lease", "lease", 7, rank=3, right=True),
-    Column("since", "since slot", 10, rank=1, right=True),
+    Column("since", "since slot", 10, rank=4, right=True),
 )
 NO_HOLDERS: Final = (
     "Nobody holds a lock or an election. One appears here while `trex lock` or `trex elect` runs, "
     "or a program that uses `client.lock` or `client.election`."
 )
+NO_MATCH: Final = "No name contains this text. Escape shows all again."
 
 
 class LocksPane(Pane):
@@ -39,17 +46,26 @@ class LocksPane(Pane):
 Programs take **locks** and stand for **elections** with `client.lock`, `client.election`, `trex
 lock` and `trex elect`. Whoever asked first is served first.
 
-`● holds` has the lock, or leads. `◌ waits #1` is the next to get it. **value** is what a candidate
+`● holds` has the lock, or leads. `◌ waits #1` is the next to get it. **for** says how long it has
+held or waited; `>` means longer than the dashboard's history. **value** is what a candidate
 tells others, such as its address. Each claim is on a **lease** of its own: if its client dies, the
 lease expires, and the next client in line takes over.
 
-To take a lock from its holder: `trex lease revoke LEASE`.
+`/` shows only the names that contain a text, and Esc shows all again. With `--admin`, `x` revokes
+the lease of the selected row, as `trex lease revoke LEASE` does. That takes a lock from its holder.
 """
+    BINDINGS: ClassVar[list[BindingType]] = [
+        Binding("slash", "filter", "Filter", key_display="/", tooltip="Names that contain a text"),
+        Binding("escape", "back", "Back", show=False),
+    ]
 
     def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
         super().__init__(id=id)
         self._table: Final[RowTable[int]] = RowTable(COLUMNS)
-        self._panel: Final = Panel("Locks and elections", self._table)
+        self._filter: Final = FilterInput("names that contain…")
+        self._panel: Final = Panel("Locks and elections", self._table, self._filter)
+        self._durations: Final = Durations("claim", "token")
+        self._now_ms = 0
         self._claims: Claims = NO_CLAIMS
         self._turns: dict[int, int] = {}
         """The position of each claim: 0 for a holder, else the place in the queue, from 1."""
@@ -63,25 +79,53 @@ To take a lock from its holder: `trex lease revoke LEASE`.
         """True if a lock or an election is held."""
         return bool(last_state(feed.listener).claims.rows)
 
-    def show(self, view: View, feed: Feed) -> None:  # noqa: ARG002
+    def show(self, view: View, feed: Feed) -> None:
         """Draw who holds and who waits for each lock or election, from the listener's state."""
-        claims = last_state(feed.listener).claims
+        claims, self._now_ms = last_state(feed.listener).claims, view.now_ms
         if claims is not self._claims:
-            self._claims = claims
-            self._turns = _turns(claims)
-            self._rows = tuple(self._turns)
-            holding = sum(turn == 0 for turn in self._turns.values())
-            waiting = len(self._turns) - holding
-            counts = f"{plural(holding, 'holder')}, {count(waiting)} waiting"
-            self._panel.name_as(f"Locks and elections: {counts}")
-        self._table.show(self._rows, self._cells, empty=NO_HOLDERS)
+            self._claims, self._turns = claims, _turns(claims)
+            self._choose_rows()
+        self._draw()
+        if self._durations.should_read():
+            self.run_worker(self._durations.read(feed.listener), group="durations")
+
+    def _choose_rows(self) -> None:
+        text, claims = self._filter.value, self._claims.rows
+        self._rows = tuple(each for each in self._turns if text in claims[each].name)
+        holding = sum(self._turns[each] == 0 for each in self._rows)
+        which = f" with '{text}'" if text else ""
+        counts = f"{plural(holding, 'holder')}, {count(len(self._rows) - holding)} waiting"
+        self._panel.name_as(f"Locks and elections{which}: {counts}")
+
+    def _draw(self) -> None:
+        self._table.show(self._rows, self._cells, empty=NO_MATCH if self._turns else NO_HOLDERS)
+
+    def action_filter(self) -> None:
+        """Open the input line of the filter."""
+        self._filter.ask()
+
+    def action_back(self) -> None:
+        """Clear the filter."""
+        self._filter.forget()
+        self._table.focus()
+
+    @on(Input.Changed)
+    def _filter_changed(self) -> None:
+        self._choose_rows()
+        self._draw()
+
+    @on(Input.Submitted)
+    def _filter_submitted(self) -> None:
+        self._filter.settle()
+        self._table.focus()
 
     def _cells(self, number: int) -> tuple[Cell, ...]:
         claim, turn = self._claims.rows[number], self._turns[number]
         state = ("● holds", "ok") if turn == 0 else (f"◌ waits #{turn}", "note")
         since = claim.token or claim.id
         texts = (claim.kind, claim.name, claim.value, str(claim.lease), count(since))
-        return (state, *[(delimited(text), "") for text in texts])
+        lasted = self._durations.text(str(claim.id), claim.id, since, self._now_ms)
+        return (state, (lasted, ""), *[(delimited(text), "") for text in texts])
 
     def subject(self) -> Subject | None:
         """The claim (a held or waiting request for a lock or an election) under the cursor."""

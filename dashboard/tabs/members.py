@@ -24,6 +24,7 @@ from trex_paxos.core.metadata.nodes.transitions import has_nodes
 from trex_paxos.core.metadata.rings import members_of, ring_name_of
 from trex_paxos.core.metadata.rings.ring import member_tokens
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
+from trex_paxos.dashboard.durations import Durations
 from trex_paxos.dashboard.feed import Feed, last_state
 from trex_paxos.dashboard.placement import (
     NOWHERE,
@@ -47,7 +48,6 @@ from trex_paxos.dashboard.tabs.member_words import key_lines, why_down
 from trex_paxos.dashboard.tabs.ring_findings import (
     SIGNS,
     in_words,
-    lasted,
     report_style,
     why_waiting,
 )
@@ -94,9 +94,10 @@ CHECK_FAILS: Final = ("failing", "starting")
 COLUMNS: Final = (
     Column("letter", "", 1),
     Column("state", "state", 10),
+    Column("for", "for", 7, right=True),
     Column("id", "id", 8, grows=45, is_name=True),
     Column("zone", "zone", 6, rank=3, grows=6, is_name=True),
-    Column("share", "share", 7, right=True),
+    Column("share", "share", 7, rank=2, right=True),
     Column("ranges", "ranges", 6, rank=4, right=True),
     Column("held", "co-owns", 7, rank=5, right=True),
     Column("weight", "weight", 6, rank=6, right=True),
@@ -107,16 +108,11 @@ COLUMNS: Final = (
 NODE_COLUMNS: Final = (
     COLUMNS[0],
     Column("state", "status", 11),
-    Column("for", "for", 7, right=True),
-    *COLUMNS[2:4],
-    Column("share", "share", 7, rank=2, right=True),
-    COLUMNS[5],
+    *COLUMNS[2:7],
     Column("held", "stores", 7, right=True),
-    *COLUMNS[7:],
+    *COLUMNS[8:],
 )
 """The columns for the ring of a data store."""
-ABSENCE_COLUMNS: Final = (*COLUMNS[:2], *NODE_COLUMNS[2:4], *COLUMNS[3:])
-"""The columns while members are down or drained."""
 
 
 def ordered(placement: ShownRing, order: str, prefix: str, *, reverse: bool) -> Sequence[str]:
@@ -180,11 +176,11 @@ than 26). `●` marks the selected member, and `○` what it co-owns.
 | `● up` | owns ranges |
 | `✗ down` | does not work, **but still owns its ranges**: a short outage moves nothing |
 | `✗ stopped`, `✗ silent`, `✗ failing` | down, because its process has stopped, its lease has \
-ended, or its check fails. The column **for** says for how long |
+ended, or its check fails |
 | `◌ joining` | owns nothing yet; it takes its ranges when it says that it is up |
 | `◐ draining` | owns nothing any more, and gets no new requests |
 
-The **nodes of a store** have a status instead. The column **for** says how long they have had it.
+The **nodes of a store** have a status instead.
 
 | Status | |
 |---|---|
@@ -215,6 +211,7 @@ from members to others while you looked. TRex says who must copy what; copying i
 
 ## The table
 Members that are down come first. The picture makes way for long ids, zones and addresses.
+**for** says how long a member has had its state; `>` means longer than the dashboard's history.
 **share** is the part of the ring of which the member is the first owner, and **ranges** is the
 number of ranges in that part. **co-owns** is the part of which it is any owner, so that column
 adds up to the replication factor. For nodes it is called **stores**.
@@ -227,6 +224,8 @@ adds up to the replication factor. For nodes it is called **stores**.
 `e` explain the one selected. A click on the band selects the first owner there.
 
 `k` also shows the member that `pick` returns, which gets the requests for the key.
+
+With `--admin`, `d` drains the selected member, or ends its drain.
 """
 
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -245,6 +244,7 @@ adds up to the replication factor. For nodes it is called **stores**.
     def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
         super().__init__("ids that begin with…", id=id)
         self._table: Final[RowTable[str]] = RowTable(COLUMNS)
+        self._durations: Final = Durations("member", "state")
         self._picture: Final = RingPicture()
         self._legend: Final = Lines(classes="legend")
         self._moves: Final = Lines(classes="moves")
@@ -328,8 +328,11 @@ adds up to the replication factor. For nodes it is called **stores**.
         self._work()
         self._findings.follow(self._placement, self._state, view.now_ms)
         self._gone.show(view, self._state.members)
-        if self._columns is not COLUMNS:  # the durations in the table keep growing
+        if self._durations.have_changed(view.now_ms):
             self._fill_table()
+        if self._durations.should_read():
+            self.run_worker(self._durations.read(feed.listener), group="durations")
+        if self._placement.has_nodes or self._placement.has_absences:  # findings have durations too
             self._draw_findings()
 
     @property
@@ -418,7 +421,7 @@ adds up to the replication factor. For nodes it is called **stores**.
         needed = sum(
             needed_width(column, self._placement.longest.get(column.name, 0))
             for column in self._ranked_columns()
-            if column.rank <= (COLUMNS[3].rank if is_wide else 1)
+            if column.rank <= (COLUMNS[4].rank if is_wide else 1)
         )
         edges = self._table_panel.styles.gutter.width + self._table.styles.scrollbar_size_vertical
         spare = width - needed - len(GUTTER) - edges
@@ -445,9 +448,7 @@ adds up to the replication factor. For nodes it is called **stores**.
 
     @property
     def _columns(self) -> Sequence[Column]:
-        if self._placement.has_nodes:
-            return NODE_COLUMNS
-        return ABSENCE_COLUMNS if self._placement.has_absences else COLUMNS
+        return NODE_COLUMNS if self._placement.has_nodes else COLUMNS
 
     def _ranked_columns(self) -> Sequence[Column]:
         """The columns, with the address before all that may be left out, if any member has one."""
@@ -472,13 +473,10 @@ adds up to the replication factor. For nodes it is called **stores**.
         if member is None:
             return tuple(("", "") for _ in self._columns)
         held = self._placement.of(name)
-        status = [self._status_cell(member)]
-        if self._columns is not COLUMNS:
-            since_ms = member.node.since_ms if member.node else condition_of(member).since_ms
-            status.append(("-" if since_ms is None else lasted(since_ms, self._view.now_ms), ""))
         return (
             self._picture.mark(name),
-            *status,
+            self._status_cell(member),
+            (self._duration(member), ""),
             (delimited(name), ""),
             (delimited(member.zone or "-"), ""),
             (share(held.owned), ""),
@@ -489,6 +487,15 @@ adds up to the replication factor. For nodes it is called **stores**.
             (delimited(member.address or "-"), ""),
             (count(member.joined_slot), ""),
         )
+
+    def _duration(self, member: Member) -> str:
+        """For how long ``member`` has had its state, or a node its status."""
+        now_ms = self._view.now_ms
+        if since_ms := member.node.since_ms if member.node else condition_of(member).since_ms:
+            return self._durations.since(since_ms, now_ms)
+        if member.node:
+            return "?"
+        return self._durations.text(member.id, member.joined_slot, member.updated_slot, now_ms)
 
     def _status_cell(self, member: Member) -> Cell:
         """The member's status cell. A node that is reported as faulty must not look healthy, even

@@ -12,7 +12,7 @@ from textual.app import ComposeResult
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.monitoring.vitals import STALL_MS
-from trex_paxos.core.wire.messages import Seat
+from trex_paxos.core.wire.messages import Ballot, Seat
 from trex_paxos.dashboard.feed import Feed
 from trex_paxos.dashboard.state import judgement
 from trex_paxos.dashboard.state.ring_standings import RingStanding, RingStandings
@@ -35,7 +35,7 @@ from trex_paxos.health.evidence.heard import (
     is_missing,
     silent_after_ms,
 )
-from trex_paxos.health.evidence.majority import Health
+from trex_paxos.health.evidence.majority import DORMANT, Health
 from trex_paxos.health.finding import LEVELS, SIGNS, Level
 from trex_paxos.health.fmt import age, count, micros, one_line, size
 from trex_paxos.listeners.listener import replica_of
@@ -103,11 +103,14 @@ def voter_cells(view: View, voter: VoterView, level: Level, address: str = "") -
         tone = "lead"
     sign: Cell = (SIGNS[level], level)
     name: Cell = (str(voter.voter), tone)
-    if voter.heard_ms is None or digest is None:
+    is_dormant = voter.voter in view.dormant
+    if voter.heard_ms is None or digest is None or is_dormant:
         blank: Cell = ("", tone)
-        heard: Cell = ("never", "warn")
-        known = {"sign": sign, "voter": name, "role": ("?", "dim"), "heard": heard}
-        known["address"] = (address, tone)
+        known = {"sign": sign, "voter": name, "address": (address, tone)}
+        if is_dormant:  # the figures of its last heartbeat are from before the recovery
+            known["role"] = (DORMANT, "warn")
+        else:
+            known |= {"role": ("?", "dim"), "heard": ("never", "warn")}
         return tuple(known.get(column.name, blank) for column in COLUMNS)
     ago_ms = view.now_ms - voter.heard_ms
     heard_words = f"{whole_age(ago_ms)} ago" if silent or ago_ms >= NOW_MS else "now"
@@ -176,6 +179,19 @@ def leadership_title(health: Health) -> tuple[str, Level]:
     return f"voter {health.leader} leads, no writes" if health.leader else "nobody leads", "bad"
 
 
+def ballot_note(ballot: Ballot) -> str:
+    """The three parts of ``ballot`` by name, because it looks like a version number."""
+    parts = f"era {ballot.era}, round {ballot.round}, voter {ballot.voter}"
+    return f"─ ballot {ballot} = {parts}" if ballot.round else ""
+
+
+def events_note(view: View) -> str:
+    """What the list of events lacks."""
+    if view.followed is None or view.followed.ready:
+        return view.reach
+    return "may be missing: the dashboard has not caught up with the log"
+
+
 class VotersTable(RowTable[int]):
     """The table with one row for each voter."""
 
@@ -193,8 +209,11 @@ class Overview(Pane):
 
     TITLE: ClassVar[str] = "Overview"
     HELP: ClassVar[str] = """\
-**Voters.** One row each. *ballot* is the highest that the voter has promised. Like a term in Raft,
-it grows with each election, and the voter refuses lower ones. *accepted* is the highest slot on
+**Voters.** One row each, with the same roles as in `trex status`. A *follower* that misses its
+*leader* starts *polling*: it asks whether the others miss it too. If a majority does, it becomes a
+*candidate*. *ballot* is the highest that the voter has promised, and it refuses lower ones. A
+ballot is written as era.round.voter: the era grows when the set of voters changes, the round grows
+with each attempt to lead, and the voter is the candidate. *accepted* is the highest slot on
 the voter's disk, *committed* is the highest that it knows to be committed, and *applied* is the
 highest that it has applied to its state. *fsync* is how long the voter's disk takes to make a vote
 durable: commits wait for the quickest majority of these. *heard* should rarely exceed 1.5 s,
@@ -207,8 +226,8 @@ are stopped, starting, joining, set down or on standby. A ring is *sick* if it h
 failure. Press tab to get here: Enter opens the ring in the tab Members. With one ring, or in a low
 window, one line names the sick rings, and says how many of their members are up.
 
-**Leadership.** A timeline for each voter, with the present at the right. `━ 0.17.3` leads under
-that ballot, `▒` stands for election, `░` asks the others for a leader, `·` follows, `×` is silent.
+**Leadership.** A timeline for each voter, with the present at the right. `━ 0.17.3` is the leader
+under that ballot, `▒` a candidate, `░` polling, `·` a follower, and `×` silent.
 `?` is unknown: no voter was heard, because all were down or the stream to this dashboard had a gap.
 In a low window, voters that have only been followers are hidden. Press tab to get here: ← → move,
 and a sentence describes the selected period. **p** and **n** go to the previous and next change,
@@ -220,10 +239,10 @@ them stay below (p99). `_` is zero, and `·` is a second without data. Below are
 nearly all are committed. ← → choose one.
 
 **Events.** The newest at the bottom. ↑ ↓ move through them, and end resumes following new events.
-`▸` stands for many similar events, at the time of the last one: Enter lists them. Above *dashboard
-was opened* is what the history says of members and leaders, and that line says how far back the
-history reaches. The last change of leader and the largest burst of faults stay *pinned* at the top
-for an hour.
+`▸` stands for an election, or for many similar events, at the time of the last one: Enter lists the
+steps. From before the dashboard was opened, only changes of members and leaders are known, and the
+title says how far back they reach. The last change of leader and the largest burst of faults stay
+*pinned* at the top for an hour.
 """
 
     def compose(self) -> ComposeResult:
@@ -246,7 +265,8 @@ for an hour.
         self.query_one("#rings-panel").border_subtitle = f"{ring_table.BAR_LEGEND}   enter: open"
         self.query_one("#leadership").border_subtitle = "p n: previous, next change   \\[ ]: zoom"
         self.query_one("#traffic").border_subtitle = SLOT_LEGEND
-        self.query_one("#events").border_subtitle = "↑ ↓: scroll   enter: details"
+        self._events = self.query_one("#events", Panel)
+        self._events.border_subtitle = "↑ ↓: scroll   enter: details"
         self.query_one(VotersTable).focus()
 
     def on_resize(self) -> None:
@@ -269,7 +289,7 @@ for an hour.
         )
         health = judgement.health_of(view)
         how = "unknown" if health.state == "unknown" else f"{well} of {len(levels)} well"
-        self.query_one("#voters-panel", Panel).name_as(f"Voters: {how}")
+        self.query_one("#voters-panel", Panel).name_as(f"Voters: {how}", ballot_note(view.led))
         words, level = leadership_title(health)
         leadership = self.query_one("#leadership", Panel)
         leadership.name_as(f"Leadership: {SIGNS[level]} {words}")
@@ -288,7 +308,8 @@ for an hour.
         self.query_one(Timeline).show(view)
         self.query_one(SlotLane).show(view)
         self.query_one(Graphs).show(view)
-        self.query_one(EventLog).show(view)
+        self.query_one(EventLog).show(view, feed.listener.name)
+        self._events.name_as("Events", events_note(view))
 
     def _show_rings(self, rings: Mapping[str, RingStanding]) -> None:
         if rings is self._rings:

@@ -270,6 +270,7 @@ that proposed the slot.
 | ↑ ↓ | recall older and newer queries |
 | F2 | offer ready-made questions (outside the prompt `a` too) |
 | Esc | cancel the query that runs; else leave the prompt |
+| 1 to 8 | choose a tab, while the prompt is empty |
 | i or / | go back into the prompt |
 | r | ask again |
 | [ ], { } | move the slider by 1 slot, 100 slots, from wherever you are |

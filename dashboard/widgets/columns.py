@@ -61,8 +61,9 @@ def arranged(
 
 def needed_width(column: Column, longest: int) -> int:
     """The cells that ``column`` takes, with its gap, before a column of a higher rank gets any."""
-    name_width = min(longest, NAME_WIDTH_MAX) if column.is_name else 0
-    return max(column.width, name_width) + GAP_COLUMNS
+    # Numbers are on the right. After a recovery, slots and ballots are far longer than usual.
+    text_width = min(longest, NAME_WIDTH_MAX) if column.is_name or column.right else 0
+    return max(column.width, text_width) + GAP_COLUMNS
 
 
 def _fitting(columns: Sequence[Column], width: int, lengths: Mapping[Column, int]) -> list[Column]:

@@ -14,11 +14,13 @@ class Panel(Vertical):
 
     def __init__(self, title: str, *children: Widget, id: str | None = None) -> None:  # noqa: A002
         super().__init__(*children, id=id)
-        self._title = ""
+        self._title = ("", "")
         self.name_as(title)
 
-    def name_as(self, title: str) -> None:
-        """Show ``title`` as it is, since it may hold a user's text. Cheap if it is unchanged."""
-        if title != self._title:
-            self._title = title
-            self.border_title = Content(one_line(title))
+    def name_as(self, title: str, note: str = "") -> None:
+        """Show ``title`` as it is, since it may hold a user's text, and a fainter ``note`` after
+        it. Cheap if both are unchanged."""
+        if (title, note) != self._title:
+            self._title = (title, note)
+            faint = (note and f" {note}", "not bold $foreground-muted")
+            self.border_title = Content.assemble(one_line(title), faint)

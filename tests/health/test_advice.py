@@ -247,8 +247,8 @@ def test_the_longer_nobody_is_heard_the_older_it_says_it_is():
 def test_an_election_says_who_asks_and_who_stands_and_since_when():
     said = verdict(samples.election())
     assert said.state == "no leader" and said.leader == 0
-    assert "voter 2 stands for election under ballot 0.18.2" in said.words
-    assert "voter 5 asks" in said.words
+    assert "voter 2 is a candidate under ballot 0.18.2" in said.words
+    assert "voter 5 is polling" in said.words
     assert "1.1 s" in said.words or "1.2 s" in said.words
 
 
@@ -615,7 +615,7 @@ def test_a_voter_that_is_gone_says_so_first_and_what_to_do_and_what_is_left():
 
 def test_a_voter_explains_what_promised_accepted_and_fixed_mean():
     text = explanations.explain_voter(samples.healthy(), 3)
-    for word in ("leads", "promised", "accepted", "committed", "applied", "majority", "sync"):
+    for word in ("leader", "promised", "accepted", "committed", "applied", "majority", "sync"):
         assert word in text
     assert "restart" in text
 
@@ -623,7 +623,7 @@ def test_a_voter_explains_what_promised_accepted_and_fixed_mean():
 def test_a_ballot_says_who_stood_and_led_under_it_and_whether_it_is_the_highest():
     view = samples.election()
     assert "voter 3 led" in explanations.explain_ballot(view, "0.17.3")
-    assert "voter 2 stood" in explanations.explain_ballot(view, "0.18.2")
+    assert "voter 2 was a candidate" in explanations.explain_ballot(view, "0.18.2")
     assert "highest" in explanations.explain_ballot(samples.healthy(), "0.17.3")
     assert "voter 1 led" in explanations.explain_ballot(samples.healthy(), "0.16.1")
 

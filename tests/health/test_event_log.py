@@ -18,7 +18,7 @@ from trex_paxos.dashboard.state.event_log import (
     inserted,
 )
 from trex_paxos.dashboard.state.member_moves import Cause, MemberMoved, moved
-from trex_paxos.dashboard.state.past import PastAwaited, PastRead, with_past
+from trex_paxos.dashboard.state.past import PastRead, with_past
 from trex_paxos.health.evidence.heard import Clock, LogLine
 
 LEADS = LogLine(2, "good", "voter 2", "leads")
@@ -128,12 +128,12 @@ def test_the_past_has_each_leader_and_each_change_once():
     first, second, idle, live = (Ballot(0, n, voter) for n, voter in enumerate((1, 2, 2, 3), 1))
     move = MemberMoved(61_000, 9, "m", "joined", slot_ms=60_500)
     past = PastRead(62_000, 7, 10_000, (move,), ((first, 10_000), (second, 25_000)))
-    log = [move.line(60_000), PastAwaited(61_000).line()]
+    log = [move.line(60_000), LogLine(61_000, "good", "voter 2", "led", is_provisional=True)]
     reported = [(second, 20_000), (idle, 30_000), (live, 61_000)]
     assert [(line.at_ms, line.words) for line in with_past(log, past, reported, 60_000)] == [
         (10_000, "was the leader under ballot 0.1.1"),
         (20_000, "became the leader under ballot 0.2.2 after voter 1"),
         (30_000, "became the leader under ballot 0.3.2 again"),
-        (60_000, "was opened. Events reach back 50 s, to slot 7"),
+        (60_000, "was opened"),
         (60_500, "joined (slot 9)"),
     ]

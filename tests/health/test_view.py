@@ -123,8 +123,8 @@ def test_a_leader_that_dies_is_down_from_when_it_was_heard_last_and_another_lead
     assert view.led == Ballot(0, 18, 2)
     words = said(view, "voter")
     assert words[1] == "fell silent"
-    assert words[2] == "hears no leader and asks the others for one"
-    assert words[3] == "stands for election under ballot 0.18.2"
+    assert words[2] == "is polling"
+    assert words[3] == "is a candidate under ballot 0.18.2"
     assert words[4] == "became the leader under ballot 0.18.2"
     assert len(words) == 5
 
@@ -498,7 +498,6 @@ def test_a_jump_trouble_deeds_and_members_are_told():
         ("good", "", "handed leadership to voter 2"),
         ("bad", "", "no snapshot: refused"),
         ("info", "member cache-1", "joined in zone a (slot 901)"),
-        ("good", "dashboard", "has caught up with the log"),
     ]  # fmt: skip
     assert view.followed.ready
 

@@ -297,6 +297,8 @@ class Span(msgspec.Struct, frozen=True):
     from_ms: int
     to_ms: int | None
     why: str
+    unheard_ms: tuple[tuple[int, int], ...] = ()
+    """For a leader: each voter, and for how long it had not heard that voter when it won."""
 
 
 class ListenerView(msgspec.Struct, frozen=True):
@@ -914,19 +916,28 @@ def _merge_transitions(view: Heard, known: VoterView, digest: VoterDigest, at_ms
     restarted = known.tip is not None and digest.boot > known.boot
     begun = known.tip is None or restarted
     for change in fresh:
-        view = _changed(view, known, change, at_ms, begun=begun, over=change is not fresh[-1])
+        is_over = change is not fresh[-1]
+        view = _changed(view, known.voter, digest, change, at_ms, begun=begun, over=is_over)
     return view
 
 
 def _changed(
-    view: Heard, known: VoterView, change: Transition, at_ms: int, *, begun: bool, over: bool
+    view: Heard,
+    voter: int,
+    digest: VoterDigest,
+    change: Transition,
+    at_ms: int,
+    *,
+    begun: bool,
+    over: bool,
 ) -> Heard:
-    voter = known.voter
     from_ms = at_ms - max(0, change.age_ms)
     view = _drop_past(view, voter, from_ms)
     was = _lasting(view, voter)  # often "down": the transition fills in the silent period
     span = Span(voter, change.role, change.ballot, from_ms, None, shortened(change.why))
     if change.role == "leader":
+        heard = zip(digest.voters, digest.heard_ms, strict=False)
+        span = _with(span, unheard_ms=tuple((other, ms - change.age_ms) for other, ms in heard))
         view = _superseded(view, change.ballot, from_ms)
         if change.ballot < view.led:
             span = _with(span, to_ms=_led_since(view, change.ballot, at_ms))
