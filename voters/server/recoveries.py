@@ -31,8 +31,8 @@ from trex_paxos.runtime.system.paths import exists
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.catchup import VoterCatchup
-from trex_paxos.voters.server.loop.applying import Applying
 from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.server.snapshot_writer import SnapshotWriter
 from trex_paxos.voters.server.status import StatusReporter
 from trex_paxos.voters.storage.snapshots import snapshot_name
 
@@ -59,7 +59,8 @@ class Recoveries:
     state: Callable[[], State]
     leads: Callable[[], bool]
     replica: Replica
-    applying: Applying
+    writer: SnapshotWriter
+    snapshots: Path
     catchup: VoterCatchup
     seats: AddressBook
     report: StatusReporter
@@ -88,7 +89,8 @@ class Recoveries:
         """Ask the next silent voter for newer slots, and check on the files that were saved."""
         others = {*self.cluster.voter_ids, *self.seats.peers} - {self.seats.me.id}
         silent = [voter for voter in others if not self.report.is_running(voter, now_s)]
-        if voter := whom_to_ask(silent, self._asked):
+        # A running catch-up asks all voters by itself, unless there is a leader (E9).
+        if self.state().chase is None and (voter := whom_to_ask(silent, self._asked)):
             self._asked = voter
             self._work.put_nowait(lambda: self._look_at(voter))
         is_due = self.report.given_up or self._scanned != generation_of(self.replica.eras)
@@ -104,7 +106,7 @@ class Recoveries:
 
     async def _look_at(self, voter: int) -> None:
         """A voter that was recovered without this one ignores its messages, and sends none."""
-        if await self.catchup.has_slots(voter, self.state().fixed + 1) and not self.state().chase:
+        if await self.catchup.has_slots(voter, self.state().fixed + 1):
             self.ask(voter, self.state().fixed + 1)
 
     @asynccontextmanager
@@ -131,12 +133,12 @@ class Recoveries:
         fixed = self.state().fixed
         await self.until(lambda: self.replica.applied >= fixed, WAIT_S)
         results: asyncio.Queue[tuple[bool, str]] = asyncio.Queue()
-        self.applying.writer.add_now(self.replica, [lambda *result: results.put_nowait(result)])
-        self.applying.writer.start()
+        self.writer.add_now(self.replica, [lambda *result: results.put_nowait(result)])
+        self.writer.start()
         is_written, text = await results.get()
         if not is_written:
             raise OSError(f"this voter cannot save its data before it follows a recovery: {text}")
-        snapshots, cluster = self.applying.snapshots.directory, self.cluster
+        snapshots, cluster = self.snapshots, self.cluster
         path = kept_path(snapshots.parent, int(text), self.replica.eras)
         tail = SeedTail(
             cluster.cluster_id_bytes, cluster.name, machine=name_of(self.replica.machine)
@@ -169,7 +171,7 @@ class Recoveries:
 
     def _files_beyond(self, recovered: int) -> list[tuple[int, Path, frozenset[str]]]:
         found = []
-        for path in self.applying.snapshots.directory.parent.absolute().iterdir():
+        for path in self.snapshots.parent.absolute().iterdir():
             if (named := _KEPT.fullmatch(path.name)) and int(named[1]) > recovered:
                 if path not in self._revoked:
                     self._revoked[path] = self._revoked_in(path)

@@ -8,16 +8,23 @@ Each step follows from the voters' statuses, so an interrupted call can simply b
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import cache
 from typing import Final
 
 import anyio
 
+from trex_paxos.client.driver.deadlines import OneShot
 from trex_paxos.client.driver.driver import Driver, admin_of
+from trex_paxos.client.driver.pipeline import PendingCommand, Ticket
 from trex_paxos.core.dormancy import has_copied, to_wake, why_not_wake
-from trex_paxos.core.request_errors import NoQuorum, Rejected, TrexError, Unavailable
-from trex_paxos.core.wire.messages import Dormancy, Seat, Status, VoterRequest
+from trex_paxos.core.request_errors import (
+    NoQuorum,
+    OutcomeUnknown,
+    Rejected,
+    TrexError,
+    Unavailable,
+)
+from trex_paxos.core.wire.messages import Dormancy, Kind, Seat, Status, VoterRequest
 
 ANSWER_S: Final = 3.0
 """Seconds after which a voter counts as silent."""
@@ -34,41 +41,48 @@ async def wake(
     only_adds: bool,
 ) -> None:
     """Give the highest dormant recovery the voters ``add``, unless this is an ordinary change.
-    ``says`` gets each step once. Raises Rejected, and Unavailable after ``deadline_s`` without
-    progress."""
-    says, trouble = cache(says), ""
-    ends, copies = anyio.current_time() + deadline_s, 0
+    ``says`` gets each step once. Raises Rejected. After ``deadline_s`` without progress, raises
+    Unavailable, or OutcomeUnknown if the seats were requested."""
+    admin, says = admin_of(driver), cache(says)
+    began = anyio.current_time()
+    ends, copies, has_asked = began + deadline_s, 0, False
     while True:
-        answers = await admin_of(driver).survey(ANSWER_S)
-        new = [await _status(driver, seat) for seat in add]
-        found = [*new, *filter(None, answers.values())]
-        if (recovered := to_wake(found, new)) is None:
-            return
-        if why := why_not_wake(recovered, new, found, admin_of(driver).listed, only_adds=only_adds):
-            raise Rejected("refused", why)
-        dormancy, seat = recovered.dormancy, recovered.seat
-        assert dormancy is not None, "`why_not_wake` refuses a voter that only has a copy"
-        assert seat is not None, "every voter reports its seat"
-        for voter in sorted({place.id for place in answers} - {each.voter for each in found}):
-            says(f"Voter {voter} does not answer. Writes that only it has will be lost.")
-        seats = (seat, *(each for each in add if each.id != seat.id))
-        lacking = [each.seat for each in new if each.seat and not has_copied(each, dormancy.slot)]
-        if len(new) - len(lacking) > copies:
-            ends, copies = anyio.current_time() + deadline_s, len(new) - len(lacking)
-        if (left_s := ends - anyio.current_time()) <= 0:
-            raise Unavailable(f"{trouble}. It is safe to repeat this")
-        # The dormant voter may still be starting. Or it has made the change, and another one leads.
-        with suppress(NoQuorum, Unavailable):
+        try:
+            answers = await admin.survey(ANSWER_S)
+            new = [await _status(driver, seat) for seat in add]
+            found = [*new, *filter(None, answers.values())]
+            if (recovered := to_wake(found, new)) is None:
+                return
+            if why := why_not_wake(recovered, new, found, admin.listed, only_adds=only_adds):
+                raise Rejected("refused", why)
+            for voter in sorted({place.id for place in answers} - {each.voter for each in found}):
+                says(f"Voter {voter} does not answer. Writes that only it has will be lost.")
+            dormancy, own = recovered.dormancy, recovered.seat
+            assert dormancy is not None, "`why_not_wake` refuses a voter that only has a copy"
+            assert own is not None, "every voter reports its seat"
+            seats = (own, *(seat for seat in add if seat.id != own.id))
+            pairs = zip(add, new, strict=True)
+            lacking = [seat for seat, status in pairs if not has_copied(status, dormancy.slot)]
+            if len(add) - len(lacking) > copies:
+                ends, copies = anyio.current_time() + deadline_s, len(add) - len(lacking)
+            left_s = max(ends - anyio.current_time(), ANSWER_S)
             if lacking:
-                trouble = f"voter {lacking[0].id} has not copied the recovery. Check its log"
                 await _invite(driver, dormancy, seats, lacking, left_s, says)
             else:
-                trouble = f"voter {seat.id} has not confirmed the change"
-                says(f"Putting the recovery of voter {seat.id} to use.")
-                learned = (dormancy.slot,) * len(seats)
+                says(f"Putting the recovery of voter {own.id} to use.")
+                has_asked, learned = True, (dormancy.slot,) * len(seats)
                 request = VoterRequest(1, dormancy.had, seats, (), learned)
-                await admin_of(driver).ask_dormant(seat, request, left_s)
-        await anyio.sleep(LOOK_S)
+                await admin.ask_dormant(own, request, left_s)
+        except (NoQuorum, Unavailable) as error:
+            # The dormant voter may still be starting. Or it has made the change, and does not lead.
+            if anyio.current_time() < ends:
+                await anyio.sleep(LOOK_S)
+            elif has_asked:
+                ticket = Ticket(PendingCommand(Kind.ERA, b""), OneShot(), began)
+                why = f"{error}. The recovery may still be put to use"
+                raise OutcomeUnknown(why, ticket, "repeat the request") from error
+            else:
+                raise
 
 
 async def _status(driver: Driver, seat: Seat) -> Status:
@@ -89,20 +103,25 @@ async def _invite(
 ) -> None:
     """Let ``seats`` copy the recovery of the first of them, until those in ``lacking`` have it."""
 
-    async def watch() -> None:
-        for seat in lacking:
-            says(f"Voter {seat.id} is copying the recovery of voter {dormancy.voter}.")
-        for seat in lacking:
-            while not has_copied(await _status(driver, seat), dormancy.slot):
-                await anyio.sleep(LOOK_S)
-            says(f"Voter {seat.id} has copied it.")
-        group.cancel_scope.cancel()
+    async def invite() -> None:
+        request = VoterRequest(1, dormancy.had, seats, (), (0,) * len(seats))
+        await admin_of(driver).ask_dormant(seats[0], request, 2 * deadline_s)
 
+    for seat in lacking:
+        says(f"Voter {seat.id} is copying the recovery of voter {dormancy.voter}.")
     try:
         async with anyio.create_task_group() as group:
-            group.start_soon(watch)
-            request = VoterRequest(1, dormancy.had, seats, (), (0,) * len(seats))
-            await admin_of(driver).ask_dormant(seats[0], request, deadline_s)
-            group.cancel_scope.cancel()  # another admin has made the same change
+            group.start_soon(invite)
+            with anyio.move_on_after(deadline_s) as late:
+                for seat in lacking:
+                    while not has_copied(await _status(driver, seat), dormancy.slot):
+                        await anyio.sleep(LOOK_S)
+                    says(f"Voter {seat.id} has copied it.")
+            group.cancel_scope.cancel()
     except* TrexError as errors:
         raise errors.exceptions[0] from None
+    if late.cancelled_caught:
+        raise Unavailable(
+            f"voter {seat.id} has not copied the recovery. Check its log for the cause, and repeat "
+            "the command. The recovery is still dormant"
+        )

@@ -9,7 +9,9 @@ import shutil
 import pytest
 
 from tests.helpers.credentials import folder
+from tests.voters.adder import Adder
 from tests.voters.here import SOON_S, Here, some_cluster
+from tests.voters.recovery.test_restore import Begun
 from trex_paxos import connect
 from trex_paxos.core.access import REVOKED_KEY, revoked_in, voter_name
 from trex_paxos.core.cluster import ConfigError
@@ -17,6 +19,7 @@ from trex_paxos.core.monitoring.vitals import JOURNAL_CORRUPT
 from trex_paxos.core.request_errors import Rejected
 from trex_paxos.core.seed import decode_seed
 from trex_paxos.voters.recovery import in_place
+from trex_paxos.voters.recovery.restore import MachineNeeded
 from trex_paxos.voters.recovery.salvage import read_disk
 from trex_paxos.voters.server import recoveries
 from trex_paxos.voters.server.startup import directories, format_voter
@@ -182,3 +185,43 @@ async def test_looking_for_a_recovery_at_a_stopped_voter_logs_nothing(site, monk
     with caplog.at_level(logging.INFO, "trex.voter"):
         await site.until(lambda: answers.count((1, False)) > 2)
     assert not [each for each in caplog.records if "catchup" in each.trex_event]
+
+
+async def test_a_custom_machine_is_recovered_with_its_class_and_its_revocations(tmp_path):
+    with some_cluster(1) as cluster:
+        async with Site(cluster, tmp_path, Adder) as site:
+            await site.start()
+            async with site.running[1].open_driver() as driver:
+                await driver.submit(b"four")
+            await site.crash()
+            paths = directories(site.path(1))
+            seed = decode_seed("seed", b"".join(read_disk(cluster, 1, paths)[0]))
+            shutil.rmtree(site.path(1))
+            with pytest.raises(ConfigError, match="majority"):
+                await site.recover(1, seed, machine=Adder())
+            with pytest.raises(MachineNeeded, match="--machine"):
+                await site.recover(1, seed, go_back=True)
+            with pytest.raises(ConfigError, match="--revoked"):
+                await site.recover(1, seed, go_back=True, machine=Adder())
+            await site.recover(1, seed, go_back=True, machine=Adder(), revoked=frozenset({"abc"}))
+            await site.start()
+            await site.add(1)
+            assert site.running[1].replica.machine.total == 4
+            assert site.running[1]._clients.revoked == {"abc"}
+
+
+async def test_a_cluster_that_began_with_a_seed_is_recovered_on_a_disk_with_that_seed(tmp_path):
+    with some_cluster() as cluster:
+        site = Site(cluster, tmp_path)
+        async with Begun(cluster, tmp_path, ["red"] * 3) as begun:
+            await begun.start()
+            await site.put("kept")
+            await begun.until(lambda: "kept" in begun.running[2].replica.metadata.state.config)
+        backup = site.backup(2)
+        for voter in cluster.voter_ids:
+            shutil.rmtree(site.path(voter))
+        async with Begun(cluster, tmp_path, ["red"] * 3) as begun:
+            await site.recover(1, backup, revoked=frozenset())
+            await begun.start()
+            await site.add(2, 3)
+            assert {"colour", "kept"} <= set(begun.running[3].replica.metadata.state.config)

@@ -374,7 +374,11 @@ class Admin:
     async def ask_dormant(self, seat: Seat, request: VoterRequest, deadline_s: float) -> None:
         """Send ``request`` to the dormant voter ``seat``, and wait until the change is made."""
         place = VoterEntry(seat.id, seat.host, 0, seat.client_port, 0, "")
-        await self._ask_at(place, request, deadline_s)
+        try:
+            await self._ask_at(place, request, deadline_s)
+        except asyncio.CancelledError:
+            self._contact.cancelled(request)
+            raise
 
     @property
     def listed(self) -> tuple[int, ...]:

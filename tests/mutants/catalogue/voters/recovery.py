@@ -29,7 +29,7 @@ MUTANTS = (
         "running-voter-is-salvaged",
         "only a stopped voter is salvaged: one that runs goes on accepting",
         SALVAGE,
-        "                fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)\n",
+        "                fcntl.flock(fd, lock | fcntl.LOCK_NB)\n",
         "                fcntl.flock(fd, fcntl.LOCK_UN)\n",
         "voters/recovery/test_salvage.py::test_a_running_voter_is_refused",
     ),
