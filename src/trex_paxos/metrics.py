@@ -24,7 +24,7 @@ from prometheus_client.multiprocess import mark_process_dead
 from trex_paxos.client.driver.failures import FAILURES
 from trex_paxos.core.monitoring.metrics import CLIENT, LISTENER, Metric
 from trex_paxos.core.monitoring.vitals import ListenerVitals
-from trex_paxos.listeners.listener import listeners_in_process, replica_of
+from trex_paxos.listeners.listener import internals_of, listeners_in_process
 from trex_paxos.runtime.aio.forks import is_forking_helper
 
 UPDATE_S: Final = 1
@@ -157,7 +157,7 @@ class Exporter:
 
 def _listener_reports() -> list[ListenerVitals]:
     """One report for each replica, since listeners that share a replica share its counts."""
-    listeners = {replica_of(listener): listener for listener in listeners_in_process()}
+    listeners = {internals_of(each).replica: each for each in listeners_in_process()}
     return [
         # A program that follows the log of a custom machine does not need keys to be ready.
         replace(listener.vitals(replica.network.certificate().until_s), machine="")

@@ -107,7 +107,7 @@ def test_without_the_stream_the_message_names_the_role_and_the_command() -> None
 def test_the_command_that_issues_a_grant_again_keeps_all_of_it() -> None:
     assert issue_command(BILLING) == (
         "trex cert issue --role writer --prefix billing/ --read-prefix shared/ "
-        "--read-prefix billing/old/ --read-prefix 'a b&c' billing"
+        "--read-prefix billing/old/ --read-prefix 'a b&c' --force billing"
     )
     node = Grant("node", "writer", follows=True)
     assert issue_command(node) == "trex cert issue --role writer --follow node"

@@ -186,11 +186,11 @@ def test_what_is_not_json_or_would_grow_too_much_is_text(text):
 
 def test_lines_keep_every_character_and_fit():
     assert value_lines("  a\n\n\x1b[2J\tb\r\n", 8).lines == (
-        "  a",
+        '"  a',
         "",
         r"\x1b[2J\t"[:8],
         r"tb\r",
-        "",
+        '"',
     )
     wide = value_lines("a" + "日本語 é" * 30, 11).lines
     assert "".join(wide) == "a" + "日本語 é" * 30 and max(map(cell_len, wide)) <= 11

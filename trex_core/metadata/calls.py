@@ -16,7 +16,7 @@ them. The formats are::
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Annotated, Any, Final, Literal, TypeAlias
+from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 
@@ -36,6 +36,7 @@ Epoch: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 53)]
 a sharded service. One step of a move adds at most 2, and that still fits a ``Number``."""
 Offset: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 53)]
 GroupId: TypeAlias = Annotated[str, msgspec.Meta(max_length=100)]
+_T = TypeVar("_T")
 
 
 class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -384,7 +385,7 @@ def split_state(data: bytes) -> tuple[StateHead | None, bytes, bytes]:
     raise StateError(f"cut off at byte {end}")
 
 
-def _decoded[T](decoder: msgspec.msgpack.Decoder[T], data: bytes | memoryview) -> T:
+def _decoded(decoder: msgspec.msgpack.Decoder[_T], data: bytes | memoryview) -> _T:
     try:
         return decoder.decode(data)
     except (ValueError, RecursionError, OverflowError) as error:
