@@ -66,8 +66,9 @@ def token(kubectl):
 
 
 def keys(kubectl):
+    """The keys that the test has written. TRex's own have a slash."""
     rows = json.loads(admin(kubectl, "trex config list --json"))
-    return {each["key"]: each["value"] for each in rows}
+    return {each["key"]: each["value"] for each in rows if "/" not in each["key"]}
 
 
 def lose(kubectl, *pods):
