@@ -30,8 +30,11 @@ from trex_paxos.agent.port import Port
 from trex_paxos.core.access import Grant
 from trex_paxos.listeners.writes.orders import Receipt
 from trex_paxos.listeners.writes.receipts import KeyedRequest, Receipts
+from trex_paxos.runtime.http import server
+from trex_paxos.runtime.http.auth import Guarded
 from trex_paxos.runtime.http.binding import listening
 from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.runtime.http.guard import Guard
 from trex_paxos.runtime.identity.cluster_file import read_cluster
 from trex_paxos.testing.cluster import open_cluster
 
@@ -233,6 +236,36 @@ async def test_a_budget_serves_in_order_and_forgets_who_gave_up():
         may_leave.set()
         await until_async(lambda: entered == [4, 5, 99, 1])
     await use(10)
+
+
+@pytest.mark.anyio
+async def test_a_reload_does_not_wait_for_a_waiter_that_has_just_asked(run_dir, monkeypatch):
+    for name in ("DRAIN_S", "STOP_S"):
+        monkeypatch.setattr(server, name, 3600)
+    path, guard = run_dir.with_name("s"), Guard(b"", lambda: None, "", is_local=True)
+    waits = anyio.Event()
+
+    async def wait(*_):
+        waits.set()
+        await anyio.sleep_forever()
+
+    async def ask_during_the_drain(idle):
+        with closing(idle):
+            waiter = asyncio.create_task(Caller(path).put("locks/a?lease=1&block=true"))
+            await waits.wait()
+        with pytest.raises((OSError, IndexError)):  # it gets no status line
+            await waiter
+
+    with listening("http_write", f"unix:{path}") as (sock, _), anyio.fail_after(SOON_S):
+        async with (
+            anyio.create_task_group() as callers,
+            server.serving(Guarded(wait, guard), sock.dup(), drains=True),
+        ):
+            reader, idle = await Caller(path).connect()
+            idle.write(b"GET / HTTP/1.1\r\nHost: localhost\r\nOrigin: null\r\n\r\n")
+            await reader.readline()  # it is refused, and its connection keeps the drain going
+            callers.start_soon(ask_during_the_drain, idle)
+    assert waits.is_set()
 
 
 @pytest.mark.full

@@ -228,5 +228,7 @@ async def test_no_route_shows_anything_hidden_and_a_new_one_is_closed(
         "/v1/rings",
         "/v1/prometheus/targets",
         "/v1/changes",
+        "/v1/locks",
+        "/v1/elections",
     }
     assert statuses["/v1/new"] == 403

@@ -66,6 +66,14 @@ MUTANTS = (
         OF_AGENT + "a_budget_serves_in_order_and_forgets_who_gave_up",
     ),
     one(
+        "socket-reload-waits",
+        "waiters do not delay a reload, during which holders cannot renew",
+        "src/trex_paxos/runtime/http/auth.py",
+        "connection.is_waiting = kind in _RIVALS",
+        "connection.is_waiting = False",
+        OF_AGENT + "a_reload_does_not_wait_for_a_waiter_that_has_just_asked",
+    ),
+    one(
         "socket-path-renamed",
         "a path that differs from X-TRex-Name does nothing",
         "listeners/http/app.py",
