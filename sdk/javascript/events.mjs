@@ -19,7 +19,7 @@ export async function* events(transport, query, since, signal) {
         last = block.id ?? last;
         // A cut-off listener keeps sending comments, whose field name is empty. Moving on is safe
         // in any outage, because a listener that is behind `last` waits for the voters.
-        if ("" in block && isCutOff(block.age) && transport.hasOthers) break;
+        if (Object.hasOwn(block, "") && isCutOff(block.age) && transport.hasOthers) break;
       }
     } catch (error) {
       if (signal?.aborted) return;

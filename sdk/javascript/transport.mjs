@@ -36,7 +36,10 @@ export function isTemporary({ status, body }) {
 /** True unless `age` shows that a listener is in touch with the voters. */
 export const isCutOff = (age) => !(Number(age) <= AGE_S_MAX);
 
-/** The whole `response`. It `isForeign` if it is an error that TRex has not written. */
+/**
+ * The whole `response`. It `isForeign` if it is an error that TRex has not written.
+ * @returns {Promise<{status: number, headers: object, body: any, isForeign?: boolean}>}
+ */
 export async function replyOf(response) {
   const { statusCode: status, headers } = response;
   if (status === 200) return { status, headers, body: await json(response) };

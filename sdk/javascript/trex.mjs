@@ -73,9 +73,9 @@ export class Listener {
   }
 
   async pick(key, options = {}) {
-    const { ring = "default" } = allow(options, "ring", "stale", "signal");
     demand({ key });
-    const pick = bodyOf(await this.#read("/v1/ring/pick", { ring, key }, options));
+    const { ring = "default", stale, signal } = allow(options, "ring", "stale", "signal");
+    const pick = bodyOf(await this.#read("/v1/ring/pick", { ring, key }, { stale, signal }));
     return pick.id === null ? null : pick;
   }
 

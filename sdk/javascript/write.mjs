@@ -11,7 +11,7 @@ export const ASK_MS = 60_000;
 const REPEAT_MS = 50_000; // an agent may forget an Idempotency-Key after a minute
 
 /** The body of the response to a write. Throws `outcome_unknown` if it may have been applied. */
-export async function write(transport, method, path, { headers, body, signal }) {
+export async function write(transport, method, path, { headers = {}, body, signal }) {
   const withKey = { "idempotency-key": randomUUID(), ...headers };
   const began = Date.now(); // this clock also runs while the machine sleeps
   const leftMs = () => REPEAT_MS - Math.abs(Date.now() - began);
