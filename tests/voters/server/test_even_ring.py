@@ -30,9 +30,8 @@ async def test_the_setting_precedes_a_member_that_waits_for_the_first_leader(vot
         joining = asyncio.create_task(client.join("early"))
         await voters.start(3)
         joined = await joining
-        (setting,) = await client.list("")
-        assert (setting.key, setting.value) == (KEY, "64")
-        assert setting.slot < joined.slot
+        found = [(each.key, each.value, each.slot < joined.slot) for each in await client.list("")]
+        assert found == [(KEY, "64", True)]
 
 
 @pytest.mark.parametrize(("members", "tokens"), [([], 64), (["a"], 8)])
