@@ -189,7 +189,7 @@ def test_the_voters_are_those_of_the_backup(old, is_same_cluster):
 def test_a_second_restore_continues_above_the_first(old, tmp_path, monkeypatch, evidence):
     monkeypatch.setattr("trex_paxos.cli.commands.cluster.OLD_S", SOON_S)
     old.path.write_text(file_of(replace(old.config, voters=old.config.voters[:1])))
-    monkeypatch.setattr("trex_paxos.core.seed.slot_of_clock", lambda _: 0)  # as within one hour
+    monkeypatch.setattr("trex_paxos.cli.commands.cluster.slot_of_clock", lambda _: 0)  # too slow
     seed, second = old.backup(), tmp_path / "second"
 
     def first_slot(base):

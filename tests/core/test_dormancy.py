@@ -5,6 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from tests.core.monitoring.test_vitals import VOTER_2
+from trex_paxos.core.access import Grant
+from trex_paxos.core.access.reading import status_within
 from trex_paxos.core.dormancy import (
     Disk,
     dormancy_of,
@@ -27,6 +30,7 @@ from trex_paxos.core.eras import (
     is_dormant,
     was_removed,
 )
+from trex_paxos.core.monitoring.vitals import checks
 from trex_paxos.core.recovery import recovery_eras
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
@@ -36,6 +40,7 @@ from trex_paxos.core.wire.messages import (
     EraChange,
     Eras,
     Genesis,
+    GivenUp,
     Kind,
     Seat,
     Status,
@@ -196,3 +201,17 @@ def test_a_recovery_is_woken_only_with_a_majority_and_the_best_data(recovered, n
 def test_only_adding_wakes_a_recovery():
     found = [dormant(1), blank(2)]
     assert "trex voters add" in why_not_wake(found[0], found[1:], found, LISTED, only_adds=False)
+
+
+def test_a_dormant_voter_is_not_ready_although_it_has_a_seat():
+    status = replace(VOTER_2.status, dormancy=Dormancy(LOW, 100, 2, True))
+    failed = {
+        name: why for name, why in checks(replace(VOTER_2, status=status), VOTER_2.at_s) if why
+    }
+    assert list(failed) == ["vote"] and "dormant" in failed["vote"]
+
+
+def test_a_reader_of_some_keys_does_not_see_lost_revocations():
+    status = raw(1, given_up=(GivenUp("file", 9, 6, ("abc",)),))
+    limited = Grant("billing", "reader", read_prefixes=("billing/",))
+    assert status_within(limited, status).given_up == (GivenUp("file", 9, 6, ()),)

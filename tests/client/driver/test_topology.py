@@ -7,6 +7,8 @@ from msgspec.structs import replace
 
 from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.client.driver.topology import Topology
+from trex_paxos.core.eras import GENERATION_BITS, GENERATION_SLOTS
+from trex_paxos.core.recovery import recovery_eras
 
 pytestmark = pytest.mark.anyio
 
@@ -27,6 +29,18 @@ async def test_newer_eras_replace_the_voters_and_older_ones_are_ignored(fake):
         topology.update(status)
         assert topology.eras == fake.eras and topology.cluster.voter_ids == (1, 2, 4)
     assert [place.id for place in topology.places] == [1, 2, 4, 3], "the file's come last"
+
+
+async def test_a_client_ignores_a_dormant_recovery_and_never_leaves_an_established_one(fake):
+    topology = Topology(fake.config)
+    before = fake.vote(1, 2, 3, number=5)
+    topology.update(old := fake.status(3, 3))
+    topology.update(replace(old, eras=recovery_eras(GENERATION_SLOTS, 100, fake.seat(1))))
+    assert topology.eras == before and not topology.is_replaced(old)
+    after = fake.vote(1, 2, number=(1 << GENERATION_BITS) + 1)
+    for status in (fake.status(1, 1), old):
+        topology.update(status)
+    assert topology.eras == after and topology.is_replaced(old)
 
 
 async def test_the_level_never_falls(fake):
