@@ -1,5 +1,5 @@
-"""Offline tools that create a new cluster from backups or from surviving disks.
+"""Offline tools that recover a cluster from backups or from surviving disks.
 
-Start with ``salvage``, which saves a voter's files as a seed, and then ``restore``, which turns
-seeds into the first snapshot of a new cluster.
+Start with ``salvage``, which saves a voter's files as a seed. ``in_place`` turns seeds into a
+recovery of the same cluster, and ``restore`` into the first snapshot of a new one.
 """

@@ -33,7 +33,7 @@ from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.catchup import VoterCatchup
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.snapshot_writer import SnapshotWriter
-from trex_paxos.voters.server.status import StatusReporter
+from trex_paxos.voters.server.status import RUNNING_MS, StatusReporter
 from trex_paxos.voters.storage.snapshots import snapshot_name
 
 SERIALS_MAX: Final = 32
@@ -72,6 +72,7 @@ class Recoveries:
     """As ``Voter.until``."""
     _leaving_for: int = 0
     """The generation of the snapshot that this voter is about to install."""
+    _began_s: float = 0.0
     _asked: int = 0
     _work: asyncio.Queue[Callable[[], Awaitable[None]]] = field(default_factory=asyncio.Queue)
     _is_scanning: bool = False
@@ -89,8 +90,14 @@ class Recoveries:
         """Ask the next silent voter for newer slots, and check on the files that were saved."""
         others = {*self.cluster.voter_ids, *self.seats.peers} - {self.seats.me.id}
         silent = [voter for voter in others if not self.report.is_running(voter, now_s)]
+        self._began_s = self._began_s or now_s
+        has_waited = now_s > self._began_s + RUNNING_MS / 1000  # at first, all seem silent
         # A running catch-up asks all voters by itself, unless there is a leader (E9).
-        if self.state().chase is None and (voter := whom_to_ask(silent, self._asked)):
+        if (
+            has_waited
+            and self.state().chase is None
+            and (voter := whom_to_ask(silent, self._asked))
+        ):
             self._asked = voter
             self._work.put_nowait(lambda: self._look_at(voter))
         is_due = self.report.given_up or self._scanned != generation_of(self.replica.eras)
