@@ -31,7 +31,7 @@ jobs:
         with:
           fetch-depth: 0 # tests check out earlier releases, and are skipped without them
           persist-credentials: false
-      # The gate takes Node.js from conda-forge.
+      # The gate takes Node.js and Go from conda-forge.
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none

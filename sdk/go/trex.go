@@ -172,6 +172,7 @@ func (c *Client) Pick(ctx context.Context, key string, options *PickOptions) (*P
 //
 // Anything but a GET is a write, which is tried for 50 s and applied at most once. It fails with
 // [ErrUnavailable] if it could not be applied, and with [ErrOutcomeUnknown] if it may have been.
+// A proxy may itself repeat a PUT or DELETE, unless you turn that off.
 func (c *Client) Do(ctx context.Context, method, path string, body, result any) error {
 	send := c.write
 	if method == "GET" {

@@ -11,6 +11,7 @@ from http.client import HTTPMessage
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from socketserver import ThreadingTCPServer, ThreadingUnixStreamServer
+from ssl import SSLContext
 from typing import NamedTuple
 
 from tests.helpers.waiting import until
@@ -31,6 +32,7 @@ class Request(NamedTuple):
     headers: HTTPMessage
     body: object
     time_s: float
+    certificate: bytes | None
 
 
 SILENCE, RESET = Reply(0, None, stays_open=True), Reply(0, None)
@@ -65,19 +67,22 @@ class Script:
 
 
 @contextmanager
-def scripted(routes: dict[str, list[Reply]], unix: Path | None = None):
+def scripted(
+    routes: dict[str, list[Reply]], unix: Path | None = None, tls: SSLContext | None = None
+):
     script, over = Script(routes), threading.Event()
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"  # Go repeats requests only on a connection that it reuses
 
         def handle(self):
-            with suppress(ConnectionError):  # the client has given up
+            with suppress(OSError):  # the client has given up
                 super().handle()
 
         def respond(self):
             body = json.loads(self.rfile.read(int(self.headers["content-length"] or 0)) or "null")
-            request = Request(self.path, self.headers, body, time.monotonic())
+            certificate = self.connection.getpeercert(binary_form=True) if tls else None
+            request = Request(self.path, self.headers, body, time.monotonic(), certificate)
             reply = script.reply_to(self.command, request)
             if reply.status:
                 data = reply.body if type(reply.body) is bytes else json.dumps(reply.body).encode()
@@ -101,6 +106,9 @@ def scripted(routes: dict[str, list[Reply]], unix: Path | None = None):
 
     with Server(str(unix) if unix else ("127.0.0.1", 0), Handler) as server:
         script.address = f"unix:{unix}" if unix else f"http://127.0.0.1:{server.server_address[1]}"
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
+            script.address = script.address.replace("http://127.0.0.1", "https://localhost")
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         try:
             yield script

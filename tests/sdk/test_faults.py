@@ -19,7 +19,7 @@ from tests.listeners.writes.languages import open_site
 from tests.listeners.writes.test_mixed_holders import frozen, leader_of
 from tests.sdk.drivers import driving
 from tests.sdk.servers import Agent
-from trex_paxos import TrexError
+from trex_paxos.voters import TrexError
 
 pytestmark = [pytest.mark.e2e, pytest.mark.full]
 LOCK, TTL_MS, STEP_S = "web/job", 4000, 0.02

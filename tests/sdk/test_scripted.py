@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 import tempfile
 from contextlib import ExitStack
 from itertools import count, pairwise
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.helpers.outside import authority
 from tests.helpers.waiting import until
 from tests.sdk.drivers import HOUR_MS
 from tests.sdk.scripted import OK, RESET, SILENCE, Reply, refusal, scripted
@@ -232,6 +234,25 @@ def test_a_read_moves_on_and_can_be_stale(trex, serve):
     assert trex.do("pick", "k", stale=True) == trex.do("pick", "k") == ["a", "a:1"]
     requests = good.seen("GET config")[0], good.seen("GET ring")[0], good.seen("GET ring")[-1]
     assert ["read=stale" in each.path for each in requests] == [True, True, False]
+
+
+def test_a_renewed_certificate_is_taken_up_while_the_old_one_has_expired(trex, tmp_path):
+    root = authority("root")
+    made = {name: root.issue("localhost") for name in ("server", "old", "new")}
+    server, old, new = (each.write(tmp_path / name, root.pem) for name, each in made.items())
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cadata=root.der)
+    context.load_cert_chain(server / "node.pem", server / "node.key")
+    context.verify_mode, context.verify_flags = ssl.CERT_REQUIRED, ssl.VERIFY_DEFAULT
+    (link := tmp_path / "credentials").symlink_to(old)
+    expired = refusal(403, "forbidden", "the certificate has expired")
+    with scripted({"GET config": [expired]}, tls=context) as listener:
+        get = trex.open(listener.address, credentials=link).start("get", "k")
+        assert listener.seen("GET config", 1)[0].certificate == made["old"].der
+        link.unlink()
+        link.symlink_to(new)
+        until(lambda: listener.seen("GET config")[-1].certificate == made["new"].der)
+        listener.routes["GET config"] = [refusal(403, "forbidden")]
+        assert get.expect("failed") == "forbidden"
 
 
 @pytest.mark.parametrize(
