@@ -86,7 +86,7 @@ def right(stage):
 
 async def test_a_space_at_either_end_is_shown_in_quotes():
     async with tab(holding({"host": "a", "host ": " b"})) as (stage, pilot, sees):
-        assert left(stage) == ["▸ host", '"host "']
+        assert left(stage) == ["▸ host a", '"host " " b"']
         await pilot.press("down")
         await sees('"host " Written in slot 2', '▸" b"')
 
@@ -94,33 +94,37 @@ async def test_a_space_at_either_end_is_shown_in_quotes():
 async def test_prefixes_open_and_close_and_the_cursor_outlasts_changes():
     state = holding({"a": "1", "a/": "2", "a//b": "3", "a/c": "4", "z/1": "5"})
     async with tab(state) as (stage, pilot, sees):
-        assert left(stage) == ["▸ a", "+ a/ 3", "+ z/ 1"]
+        assert left(stage) == ["▸ a 1", "+ a/ (3 keys)", "+ z/ (1 key)"]
         await pilot.press("down", "enter", "end", "up")
-        assert left(stage) == ["a", "- a/ 3", "(this prefix)", "+ / 1", "▸ c", "+ z/ 1"]
+        assert left(stage) == [
+            "a 1", "- a/ (3 keys)", "(this prefix) 2", "+ / (1 key)", "▸ c 4", "+ z/ (1 key)",
+        ]  # fmt: skip
         await sees("a/c Written in slot 4, with no lease. The value is text, 1 B value ▸4")
         await sees(key_detail.NO_STORE)
         stage.listener.state = state = after(state, ConfigPut("a/b", ""), ConfigPut("a/c", "new"))
         await sees("in slot 7, with no lease. The value is text, 3 B value ▸new", "6 keys")
         stage.listener.state = after(state, ConfigDelete("a/c"))
         await sees("a/c There is no such key now.")
-        assert left(stage)[1:] == ["- a/ 3", "(this prefix)", "+ / 1", "b", "▸ ✗ c", "+ z/ 1"]
+        assert left(stage)[1:] == [
+            "- a/ (3 keys)", "(this prefix) 2", "+ / (1 key)", "b", "▸ ✗ c deleted", "+ z/ (1 key)",
+        ]  # fmt: skip
         await pilot.press("left", "left")
-        assert left(stage) == ["a", "▸+ a/ 3", "+ z/ 1"]
+        assert left(stage) == ["a 1", "▸+ a/ (3 keys)", "+ z/ (1 key)"]
         assert "3 keys" in stage.pane.explain(stage.pane.subject(), stage.view, stage.feed)
         for _ in range(2):
             await pilot.click(KeyTable, offset=(5, 3))
-        assert left(stage)[2:] == ["▸- z/ 1", "1"]
+        assert left(stage)[2:] == ["▸- z/ (1 key)", "1 5"]
 
 
 async def test_a_filter_finds_keys_by_any_part_and_follows_changes():
     state = holding({"a/db/timeout": "1", "a/db/host": "2", "b/timeout": "3"})
     async with tab(state) as (stage, pilot, sees):
         await pilot.press("slash", *"out", "enter", "end")
-        assert left(stage) == ["- a/db/ 1", "timeout", "- b/ 1", "▸ timeout"]
+        assert left(stage) == ["- a/db/ (1 key)", "timeout 1", "- b/ (1 key)", "▸ timeout 3"]
         stage.listener.state = after(state, ConfigPut("about", ""), ConfigPut("c", ""))
         await sees("5 keys, 3 with 'out'")
         await pilot.press("escape")
-        assert left(stage) == ["+ a/db/ 2", "about", "- b/ 1", "▸ timeout", "c"]
+        assert left(stage) == ["+ a/db/ (2 keys)", "about", "- b/ (1 key)", "▸ timeout 3", "c"]
 
 
 async def test_a_key_on_a_lease_names_it():
@@ -135,7 +139,7 @@ async def test_users_text_stays_text_and_a_long_value_scrolls():
     key = "[b]*日本*\x1b[2J\n"
     value = "[red]\x1b]0;x\x07\n" + "語" * 50 + "\n" * 40 + "the end"
     async with tab(holding({key: value, "long": "x" * 100_000})) as (stage, pilot, sees):
-        assert left(stage)[0] == r"▸ [b]*日本*\x1b[2J\n"
+        assert left(stage)[0].startswith(r"▸ [b]*日本*\x1b[2J\n [red]\x1b")
         assert r"[red]\x1b]0;x\x07" in stage.text() and stage.text().count("語") == 50
         assert all(line.isprintable() and cell_len(line) == 80 for line in stage.lines())
         told = stage.pane.explain(Subject("key", key), stage.view, stage.feed)
