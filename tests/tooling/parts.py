@@ -50,7 +50,7 @@ UNDER_ALL_PARTS = {
     "a dependency": DEPENDENCIES,
 }
 
-PAXOS = ("paxos", "locks", "spares", "parts", "stalls")
+PAXOS = ("paxos", "locks", "spares", "parts", "stalls", "recoveries")
 SICKNESS = ("sickness", "two-faults", "overload", "overload-lasting")
 CLIENTS = ("fleets", "members", "plans")
 CLUSTERS = (
@@ -61,6 +61,7 @@ CLUSTERS = (
     "e2e/fleet/*",
     "e2e/laptops/*",
     "e2e/operations/*",
+    "e2e/recovery/*",
     "e2e/runbooks/*",
     "e2e/security/*",
     "e2e/stream/*",
