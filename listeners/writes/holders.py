@@ -95,7 +95,8 @@ class Holders:
 def fields_in[Q: msgspec.Struct](body: bytes, kind: type[Q]) -> Q:
     """As :func:`json_of`, but a field that is null counts as absent, because many languages encode
     a missing value in that way."""
-    given = {name: value for name, value in json_of(body, dict).items() if value is not None}
+    fields = json_of(body, dict[str, object])
+    given = {name: value for name, value in fields.items() if value is not None}
     try:
         return msgspec.convert(given, kind)
     except msgspec.ValidationError as error:

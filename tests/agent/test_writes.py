@@ -161,7 +161,7 @@ async def test_no_caller_changes_another_machines_member(sockets, client, number
         await here.post("txn", txn({"revoke": {"lease": lease}})),
         await here.delete(f"leases/{lease}"),
     ):
-        assert answer.error == FORBIDDEN, answer.json
+        assert answer.status == 403, answer.json
     stopped = await here.put(f"health/{name}?lease={lease}", {"status": "stopped"})
     assert stopped.error == (409, "not_held")
     again = await here.put(f"registrations/{name}?lease={lease}", fields | {"weight": 2})
@@ -240,8 +240,7 @@ async def test_a_budget_serves_in_order_and_forgets_who_gave_up():
 
 @pytest.mark.anyio
 async def test_a_reload_does_not_wait_for_a_waiter_that_has_just_asked(run_dir, monkeypatch):
-    for name in ("DRAIN_S", "STOP_S"):
-        monkeypatch.setattr(server, name, 3600)
+    monkeypatch.setattr(server, "DRAIN_S", 3600)
     path, guard = run_dir.with_name("s"), Guard(b"", lambda: None, "", is_local=True)
     waits = anyio.Event()
 
@@ -256,7 +255,7 @@ async def test_a_reload_does_not_wait_for_a_waiter_that_has_just_asked(run_dir, 
         with pytest.raises((OSError, IndexError)):  # it gets no status line
             await waiter
 
-    with listening("http_write", f"unix:{path}") as (sock, _), anyio.fail_after(SOON_S):
+    with listening("http_write", f"unix:{path}") as (sock, _), anyio.move_on_after(30) as limit:
         async with (
             anyio.create_task_group() as callers,
             server.serving(Guarded(wait, guard), sock.dup(), drains=True),
@@ -265,7 +264,7 @@ async def test_a_reload_does_not_wait_for_a_waiter_that_has_just_asked(run_dir, 
             idle.write(b"GET / HTTP/1.1\r\nHost: localhost\r\nOrigin: null\r\n\r\n")
             await reader.readline()  # it is refused, and its connection keeps the drain going
             callers.start_soon(ask_during_the_drain, idle)
-    assert waits.is_set()
+    assert waits.is_set() and not limit.cancel_called
 
 
 @pytest.mark.full

@@ -10,7 +10,7 @@ OF_NAMES = "listeners/writes/test_names_and_lists.py::test_"
 
 MUTANTS = (
     one(
-        "socket-writes-members",
+        "agent-socket-writes-members",
         "the agent's socket changes members only through registrations",
         WRITES,
         'kind == "member" or (kind == "lease" and name)',
@@ -18,7 +18,7 @@ MUTANTS = (
         OF_OTHERS + "[with-prefix-0]",
     ),
     one(
-        "socket-revokes-in-txn",
+        "agent-socket-revokes-in-txn",
         "a transaction at the agent's socket revokes no lease",
         WRITES,
         'kind == "member" or (kind == "lease" and name)',
@@ -26,7 +26,7 @@ MUTANTS = (
         OF_OTHERS + "[unlimited-0]",
     ),
     one(
-        "socket-revokes-others",
+        "agent-socket-revokes-others",
         "the agent's socket does not revoke the lease of another machine's member",
         WRITES,
         "member.lease == lease or ",
@@ -34,7 +34,7 @@ MUTANTS = (
         OF_OTHERS + "[with-prefix-0]",
     ),
     one(
-        "socket-revokes-kept",
+        "agent-socket-revokes-kept",
         "nor the lease of another machine's member with a grace period",
         WRITES,
         " or member.attributes.get(LEASE) == number",
@@ -42,7 +42,7 @@ MUTANTS = (
         OF_OTHERS + "[with-prefix-600000]",
     ),
     one(
-        "socket-reports-for-others",
+        "agent-socket-reports-for-others",
         "the agent's socket takes no report for another machine's member",
         REGISTRATIONS,
         "if agent and not is_of_agent(found, agent):",
@@ -50,7 +50,7 @@ MUTANTS = (
         OF_OTHERS + "[with-prefix-0]",
     ),
     one(
-        "socket-open-without-setgid",
+        "agent-socket-open-without-setgid",
         "only a setgid directory opens the agent's socket to its group",
         "src/trex_paxos/agent/life.py",
         "folder.st_mode & stat.S_ISGID and ",
@@ -58,7 +58,7 @@ MUTANTS = (
         OF_AGENT + "the_guides_step_opens_the_socket_only_to_the_group_of_a_setgid_directory",
     ),
     one(
-        "socket-without-budget",
+        "agent-socket-without-budget",
         "large writes at the agent's socket wait for each other",
         WRITES,
         "while self._free < size:",
@@ -66,7 +66,7 @@ MUTANTS = (
         OF_AGENT + "a_budget_serves_in_order_and_forgets_who_gave_up",
     ),
     one(
-        "socket-reload-waits",
+        "agent-socket-reload-waits",
         "waiters do not delay a reload, during which holders cannot renew",
         "src/trex_paxos/runtime/http/auth.py",
         "connection.is_waiting = kind in _RIVALS",
@@ -74,7 +74,7 @@ MUTANTS = (
         OF_AGENT + "a_reload_does_not_wait_for_a_waiter_that_has_just_asked",
     ),
     one(
-        "socket-path-renamed",
+        "agent-socket-path-renamed",
         "a path that differs from X-TRex-Name does nothing",
         "listeners/http/app.py",
         "            check_repeated_name(request)\n",
@@ -82,7 +82,7 @@ MUTANTS = (
         OF_NAMES + "a_path_that_differs_from_the_repeated_name_does_nothing",
     ),
     one(
-        "socket-lists-all-locks",
+        "agent-socket-lists-all-locks",
         "a list of locks has only what the caller may read",
         "listeners/http/resources.py",
         " if access.has(place[1])",
@@ -90,7 +90,7 @@ MUTANTS = (
         OF_NAMES + "lists_have_the_holders_and_waiters_that_the_caller_may_read",
     ),
     one(
-        "socket-strict-serves",
+        "agent-socket-strict-serves",
         "a strict member that reports a failure gets no requests",
         REGISTRATIONS,
         "Cause.BROKEN if marks.strict else None",

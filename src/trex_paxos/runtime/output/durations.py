@@ -19,9 +19,10 @@ def seconds_in(text: str) -> float:
     return seconds
 
 
-def accept_units(parameter: Any) -> None:  # noqa: ANN401 - typer has no public name for the type
+def accept_units(parameter: Any, refusal: type[Exception]) -> None:  # noqa: ANN401 - typer's
     """If a command's ``parameter`` is a duration, let it take a value such as "2m" too. Typer gets
-    the number in the parameter's own unit, and checks it as it would check a bare number."""
+    the number in the parameter's own unit, and checks it as it would check a bare number. Other
+    text raises ``refusal``, which is passed in because clients use this module without typer."""
     is_float = parameter.type_descriptor.validation_annotation is float
     if (unit := _OTHER_NUMBERS.get(parameter.name, "s" if is_float else None)) is None:
         return
@@ -32,7 +33,7 @@ def accept_units(parameter: Any) -> None:  # noqa: ANN401 - typer has no public 
             try:
                 value = f"{seconds_in(value) / UNITS_S[unit]:.15g}"
             except ValueError as error:
-                ctx.fail(f"{parameter.opts[0]}: {error}")
+                raise refusal(str(error)) from None
         return process(ctx, value)
 
     parameter.process_value = process_duration

@@ -33,7 +33,7 @@ class _PlainHelp:
     def __init__(self, **settings: Any) -> None:  # noqa: ANN401 - those of typer's command
         super().__init__(**settings | {"rich_markup_mode": None})
         for parameter in settings.get("params") or ():
-            accept_units(parameter)
+            accept_units(parameter, typer.BadParameter)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:  # noqa: ANN401
         if isinstance(self, TyperGroup):
