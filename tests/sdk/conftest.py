@@ -1,12 +1,13 @@
 from __future__ import annotations
 
+import fcntl
 from contextlib import ExitStack, closing
 from itertools import count
 
 import pytest
 
 from tests.listeners.writes.languages import open_site
-from tests.sdk.drivers import HERE, build_go, driving, need
+from tests.sdk.drivers import HERE, SDK, build_go, driving, need
 from tests.sdk.servers import Agent
 from trex_paxos.admin.ports import PortBlock
 
@@ -18,8 +19,11 @@ def node_driver():
 
 
 @pytest.fixture(scope="session")
-def go_driver(tmp_path_factory):
-    return [build_go(HERE, tmp_path_factory.mktemp("go") / "driver")]
+def go_driver():
+    """All workers share one file, which Go links again only after a change."""
+    with (HERE / "driver.go").open() as source:
+        fcntl.flock(source, fcntl.LOCK_EX)
+        return [build_go(HERE, SDK.parent / "build" / "go-driver")]
 
 
 @pytest.fixture(params=["node", "go"])
