@@ -151,7 +151,7 @@ class _Recovery:
         checks.require_credentials(self._voters)
         (directory := dated_name(files.HOME, "data")).mkdir()
         found = [(voter, seed) for voter in disks if (seed := self._salvage(voter, directory))]
-        chosen = self._choose(found)
+        chosen = self._choose(found, status)
         seeds = [*self._given, *(seed for _, seed in found), *backups.newest(directory)]
         if not seeds:
             raise RepairError("No voter has any data. Name a backup: restore_backup FILE")
@@ -159,8 +159,8 @@ class _Recovery:
         self._update(chosen)
         server.stop_voter(chosen.id, chosen.host, disables=False)
         try:
+            uploads.recover(chosen, seeds, accepts_loss=False)
             if not self._request.accepts_loss:
-                uploads.recover(chosen, seeds, accepts_loss=False)
                 _ask()
                 if (status := self._status()).works:  # the voters are back, or a colleague was here
                     return status
@@ -174,20 +174,20 @@ class _Recovery:
         for given in self._given:
             if given.slot < max(each.slot for each in seeds):
                 to_do(
-                    f"There was newer data than {given.path}, and it was kept. If you want that "
-                    f"file's keys instead, run: trex snapshot restore {given.path}"
+                    f"There were later slots than those of {given.path}, and the newest data was "
+                    f"used. For that file's keys, run: trex snapshot restore {given.path}"
                 )
         return status
 
-    def _choose(self, found: list[tuple[Voter, trex.Snapshot]]) -> Voter:
-        """The voter to recover: the one with the longest intact journal. If there is none, a disk
-        must be cleared. Taking the poorest lets a repetition still find the newest data."""
+    def _choose(self, found: list[tuple[Voter, trex.Snapshot]], status: trex.Status) -> Voter:
+        """The voter to recover: one with an intact journal and, if possible, a seat. If there is
+        none, a disk must be cleared. Taking the poorest lets a repetition find the newest data."""
         seeds = {voter.id: seed for voter, seed in found if voter in self._voters}
         ranked = sorted(
             self._voters, key=lambda each: seeds[each.id].slot if each.id in seeds else 0
         )
         if intact := [each for each in ranked if each.id in seeds and not self._is_lost(each)]:
-            return intact[-1]
+            return max(reversed(intact), key=lambda each: each.id in status.hosts)
         if ranked[0].id in seeds:
             say(f"If you repeat this command, use recover_majority {seeds[ranked[0].id].path}")
         return ranked[0]
