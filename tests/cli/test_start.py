@@ -49,7 +49,8 @@ def loaded(*words: str, code: int = 0, first: str = "") -> set[str]:
 def test_a_get_loads_only_its_own_command_and_the_client(fake):
     assert Ran("config", "put", "a", "b").code == 0
     modules = loaded("config", "get", "a")
-    assert not modules & {*NEVER, "rich", "nacl", "opentelemetry", "trex_paxos.health"}
+    assert not modules & {*NEVER, "rich", "nacl", "opentelemetry"}
+    assert {each for each in modules if ".health." in each} <= {"trex_paxos.health.fmt"}
     assert not modules & {f"trex_paxos.core.metadata.{each}" for each in ("nodes", "transitions")}
     prefix = f"{commands.__name__}."
     assert {each for each in modules if each.startswith(prefix)} == {f"{prefix}config"}

@@ -112,6 +112,7 @@ KNOWN = {
     "trex_core/eras.py": "eras.",
     "trex_core/seed.py": "seed.",
     "trex_core/seed_format.py": "seed.",
+    "src/trex_paxos/testing/certificates.py": None,  # files that it has just made
     "src/trex_paxos/runtime/http/certificates.py": "ports.foreigner_of",
     "src/trex_paxos/runtime/http/users.py": "ports.read_users",
     "src/trex_paxos/runtime/http/validity.py": None,  # the certificate that the operator has named

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -53,6 +54,8 @@ def check_out(commit: str, folder: Path) -> Path:
         pytest.skip(f"this clone has no commit {commit}: git fetch --unshallow")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(folder)
+    if (folder / "src").is_dir() and not (folder / "add_ons").is_dir():
+        shutil.copy(Path(__file__).with_name("earlier_names.py"), folder / "src/sitecustomize.py")
     if commit == FIRST:  # later releases run without that library
         install_immutables(folder)
     return folder

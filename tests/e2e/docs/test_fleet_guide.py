@@ -176,7 +176,7 @@ def test_a_machine_that_takes_all_leases_is_found_and_only_its_leases_end(fleet)
 
         said = site.type(f"{FIND_LEASES}\n{REVOKE_LEASES}")
         assert re.search(rf"fleet/web-7\.web\.example\.com\W+86400000\W+{LEASES_MAX - 1}", said)
-        assert "FILE contains no comparisons or operations" in said
+        assert "standard input contains no comparisons or operations" in said
         assert [each["lease"] for each in json.loads(site.type("trex lease list --json"))] == [kept]
         with other.registered("web/web-8/app"):
             assert other.member("web/web-8/app")
