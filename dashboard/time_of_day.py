@@ -42,7 +42,7 @@ def explain_time(view: View, clock: str) -> str:
     """Explain in Markdown what happened around the local time ``clock``."""
     at_ms = last_time_ms(clock, view.now_ms)
     zone = time.localtime(at_ms // 1_000).tm_zone
-    parts = [f"# {_day(at_ms)} {clock} {zone}, {fmt.age(view.now_ms - at_ms)} ago"]
+    parts = [f"# {fmt.day(at_ms)} {clock} {zone}, {fmt.age(view.now_ms - at_ms)} ago"]
     parts += [
         f"Voter {span.voter} led, under ballot {span.ballot}."
         for span in view.spans
@@ -66,12 +66,8 @@ def _listed(lines: Sequence[LogLine], asked_ms: int) -> str:
     items = []
     for line in lines:
         when = fmt.moment(line.at_ms)
-        if _day(line.at_ms) != _day(asked_ms):
-            when = f"{_day(line.at_ms)} {when}"
+        if fmt.day(line.at_ms) != fmt.day(asked_ms):
+            when = f"{fmt.day(line.at_ms)} {when}"
         words = line.words if line.parts else f"{line.subject} {line.words}"
         items.append(f"- {when} {fmt.as_markdown(fmt.one_line(words))}")
     return "\n".join(items)
-
-
-def _day(at_ms: int) -> str:
-    return time.strftime("%Y-%m-%d", time.localtime(at_ms // 1_000))

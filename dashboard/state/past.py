@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
@@ -72,5 +71,4 @@ def reach(past: PastRead) -> str:
     first = "the first slot" if past.from_slot <= 1 else f"slot {fmt.count(past.from_slot)}"
     if not past.from_ms:
         return f"reach back to {first}"
-    began = time.strftime("%Y-%m-%d %H:%M", time.localtime(past.from_ms / 1000))
-    return f"reach back to {began}, {first}"
+    return f"reach back to {fmt.day(past.from_ms)} {fmt.moment(past.from_ms)}, {first}"

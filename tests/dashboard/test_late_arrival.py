@@ -42,7 +42,7 @@ async def test_the_dead_zone_and_the_new_leader_are_in_sight_and_the_members_can
             summary in overview
             and "voter 3 became the leader under ballot 0.17.3 after" in overview
         )
-        assert f"{moment(first_ms)[:5]}, the first slot" in overview.split("Events reach back")[1]
+        assert f"{moment(first_ms)}, the first slot" in overview.split("Events reach back")[1]
         for number in range(9):
             app.tell(Did(view.now_ms, True, f"action {number}"))
         overview = await after()

@@ -72,6 +72,11 @@ def not_text(value: bytes) -> str:
     return f"({plural(len(value), 'byte')}, not text)"
 
 
+def day(at_ms: int) -> str:
+    """A local date: "2027-01-31"."""
+    return time.strftime("%Y-%m-%d", time.localtime(at_ms / 1000))
+
+
 def moment(at_ms: int, *, millis: bool = False) -> str:
     """A local time of day: "15:04:05", or "15:04:05.123"."""
     text = time.strftime("%H:%M:%S", time.localtime(at_ms / 1000))

@@ -199,7 +199,7 @@ async def test_each_status_is_shown_with_its_time_in_the_smallest_window():
 
         await pilot.press("n")
         await update(stage, pilot, feed.metadata)
-        assert "● up        ordinary" in stage.text() and "Down" not in stage.text()
+        assert "● up ordinary" in " ".join(stage.text().split()) and "Down" not in stage.text()
 
 
 async def test_a_plan_is_followed_although_no_member_changes():
