@@ -50,7 +50,15 @@ from trex_paxos.core.eras import (
 )
 from trex_paxos.core.levels import ETCD_LEVEL
 from trex_paxos.core.metadata.calls import is_service, split_state
-from trex_paxos.core.metadata.commands import Lease, Member, Row, entry_of, text_or_bytes
+from trex_paxos.core.metadata.commands import (
+    Claim,
+    ConfigEntry,
+    Lease,
+    Member,
+    Row,
+    entry_of,
+    text_or_bytes,
+)
 from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.members.marks import marks_of
@@ -304,5 +312,5 @@ def _rewritten(member: Member, slot: int) -> Member:
     return member if is_held else replace(member, updated_slot=slot)  # IP8
 
 
-def _moved(rows: Iterable[Row], ids: Mapping[int, int]) -> list[Row]:
+def _moved(rows: Iterable[ConfigEntry | Member | Claim], ids: Mapping[int, int]) -> list[Row]:
     return [replace(row, lease=ids[row.lease]) if row.lease in ids else row for row in rows]

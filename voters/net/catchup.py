@@ -106,6 +106,8 @@ class VoterCatchup:
                 match await _ask(link, CatchupRequest(name, first, bytes_max=1)):
                     case SnapshotOffer() | CatchupEntries(values=[_, *_]):
                         return True
+                    case _:
+                        pass
         return False
 
     def revoke(self, serials: frozenset[str]) -> None:

@@ -35,7 +35,7 @@ from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.system.durable import write_whole
 from trex_paxos.runtime.system.files import read_file
-from trex_paxos.runtime.system.paths import exists, matching
+from trex_paxos.runtime.system.paths import exists, is_file, matching
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.net.address_book import seat_of
 from trex_paxos.voters.recovery.restore import Judge, first_life, machine_name
@@ -113,7 +113,7 @@ def read_inputs(
 
 
 def _date_ms(path: Path) -> int:
-    return path.stat().st_mtime_ns // 1_000_000 if path.is_file() else 0
+    return path.stat().st_mtime_ns // 1_000_000 if is_file(path) else 0
 
 
 def recover(
@@ -139,7 +139,7 @@ def recover(
         _require(recovery.why_not_listed(replica.eras, cluster.voter_ids, wanted.lost))
         name = machine_name(replica)
         revoked = _revoked(paths, sources, name, wanted)
-        capture, rules_off = replica.capture(), []
+        capture, rules_off = replica.capture(), list[str]()
         if name != OWN_MACHINE:
             capture, rules_off = _with_recovered_state(capture, slot, sources, revoked)
         source = sources.merged.newest.name
@@ -218,7 +218,8 @@ def _ask_all(
     driver = Driver(cluster, credentials)
     answers = anyio.run(admin_of(driver).survey, ANSWER_S)
     found = [status for status in answers.values() if status]
-    _require(recovery.why_not_recover(voter, own and recovery.eras_in(own), sources, found))
+    eras = recovery.eras_in(own) if own else None
+    _require(recovery.why_not_recover(voter, eras, sources, found))
     seen = (max(each.last_accepted, dormant_slot(each)) for each in found)
     clock, last = slot_of_clock(time.time()), max([sources.last_slot, *seen])
     _require(recovery.why_no_slot(clock, last, wanted.after_slot))

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -74,7 +74,9 @@ class Recoveries:
     """The generation of the snapshot that this voter is about to install."""
     _began_s: float = 0.0
     _asked: int = 0
-    _work: asyncio.Queue[Callable[[], Awaitable[None]]] = field(default_factory=asyncio.Queue)
+    _work: asyncio.Queue[Callable[[], Coroutine[None, None, None]]] = field(
+        default_factory=asyncio.Queue
+    )
     _is_scanning: bool = False
     _scanned: int = 0
     """The generation in which the directory was last searched for saved files."""

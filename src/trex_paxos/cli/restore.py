@@ -160,11 +160,14 @@ class Restore:
             return
         if self._call.as_json or not sys.stdin.isatty():
             end(REFUSED, "Nothing was changed. To restore without being asked, add --yes")
-        rows = {"key": self._changes.planned, "member": found.members}
+        rows = {
+            "key": [edit.kind for edit in self._changes.planned],
+            "member": [edit.kind for edit in found.members],
+        }
         what = ", ".join(
             f"{plural(count, noun)} will be {kind}"
-            for noun, edits in rows.items()
-            for kind, count in Counter(edit.kind for edit in edits).items()
+            for noun, kinds in rows.items()
+            for kind, count in Counter(kinds).items()
         )
         say(f"{what}. Counters go back too, and may then issue the same numbers again.")
         if transactions > 1:

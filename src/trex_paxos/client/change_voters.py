@@ -90,8 +90,8 @@ async def change_voters(
     leader = await admin_of(driver).find_leader(deadline_s, or_dormant=True)
     new = await _new_voters(driver, places, leader.machine, deadline_s, waits)
     if not is_ordinary(leader, new.values()):
-        seats = [_seat(status) for status in new.values()]
-        await wake(driver, seats, deadline_s, says, only_adds=not gone)
+        added = [_seat(status) for status in new.values()]
+        await wake(driver, added, deadline_s, says, only_adds=not gone)
         leader = await driver.find_leader(deadline_s)
     assert leader.eras is not None, "find_leader waits for the first slot"
     era = leader.eras.now

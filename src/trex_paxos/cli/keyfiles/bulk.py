@@ -423,7 +423,8 @@ async def write(
 
 def commands_for(planned: Sequence[Edit]) -> int:
     """The number of commands in which :func:`write` makes the edits, if no other client writes."""
-    return sum(map(len, _split(planned)))
+    alone, parts = _split(planned)
+    return len(alone) + len(parts)
 
 
 def _split(planned: Sequence[Edit]) -> tuple[list[Edit], list[list[Edit]]]:

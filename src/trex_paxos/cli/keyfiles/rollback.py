@@ -73,7 +73,7 @@ class Step(NamedTuple):
 
 def fields_of(member: Member | None) -> dict[str, object] | None:
     """The FIELDS of ``member``."""
-    return member and {name: getattr(member, name) for name in FIELDS}
+    return {name: getattr(member, name) for name in FIELDS} if member else None
 
 
 def difference(
@@ -107,7 +107,7 @@ def _key_edits(old: MetadataState, now: MetadataState, prefix: str) -> list[Edit
         if is_leased or bulk.is_note(key) or not key.startswith(prefix):
             continue
         if (was and was.raw) != (found and found.raw):
-            edits.append(Edit(key, found, was and text_or_bytes(was.raw)))
+            edits.append(Edit(key, found, text_or_bytes(was.raw) if was else None))
     # Removals come first, because the mistake may have filled the cluster.
     return sorted(edits, key=lambda edit: edit.value is not None)
 
