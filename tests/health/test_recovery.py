@@ -105,7 +105,7 @@ def test_a_stream_that_is_really_missing_is_still_reported():
 
 
 def test_data_and_revocations_that_a_recovery_has_lost_are_named():
-    file = GivenUp("/data/before-recovery-950.backup", 950, 900, ("AB12", "CD34"))
+    file = GivenUp("/data/before-recovery-950.backup", 950, 900, ("ab12", "cd34"))
     found = {voter: status(voter) for voter in VOTERS} | {4: status(4, given_up=(file,))}
     words = " ".join(status_words(asked(found)))
     assert f"Voter 4 saved its data up to slot 950 in {file.file}" in words
@@ -113,6 +113,6 @@ def test_data_and_revocations_that_a_recovery_has_lost_are_named():
     row = json.loads(json.dumps(status_json(asked(found))))[3]
     assert (row["problems"], row["given_up"][0]["file"]) == (["data_given_up"], file.file)
     diagnosis = examined(found, {voter: tip(voter) for voter in VOTERS})
-    (lost,) = (each for each in diagnosis.findings if each.level == "bad" and "AB12" in each.words)
-    assert "CD34" in lost.words and "trex cert revoke" in lost.advice
+    (lost,) = (each for each in diagnosis.findings if each.level == "bad" and "ab12" in each.words)
+    assert "cd34" in lost.words and "trex cert revoke" in lost.advice
     assert diagnosis.exit_code == doctor.WRONG

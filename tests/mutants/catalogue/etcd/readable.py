@@ -179,7 +179,7 @@ MUTANTS = (
     _of(
         "both",
         "both limits hold",
-        "../../../listeners/writes/rights",
+        "../../listeners/writes/rights",
         "if all(prefix",
         "if any(prefix",
         "test_two_limits_leave_what_both_allow",
