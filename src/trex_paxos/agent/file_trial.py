@@ -144,7 +144,7 @@ class FileTrial:
         return empty.problem()
 
 
-def _last_rings(to: Path) -> Rings:
+def _last_rings(to: Path) -> Rings | None:
     return recorded_rings(Path(os.path.realpath(to)))
 
 

@@ -193,6 +193,13 @@ async def test_a_file_that_loses_nothing_or_may_be_empty_gets_a_record(process, 
         assert await render("b") == ("[]b", IDLE)
 
 
+async def test_a_text_that_lists_no_ring_gets_a_record_too(process):
+    async with process("closed", check="true") as render:
+        assert await render("a") == ("closed",)
+    async with process(BOTH, check="true") as render:
+        assert await render("a") == ("[]a", IDLE)
+
+
 async def test_the_record_is_synced(process, file, monkeypatch):
     synced, sync = set(), durable.sync_file
     monkeypatch.setattr(

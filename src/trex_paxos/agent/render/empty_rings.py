@@ -48,11 +48,11 @@ class OldFile(NamedTuple):
 
 class EmptyRings:
     """The empty rings of one text. ``recall`` returns the rings that the file was last rendered
-    from, and may block. Without it, an empty ring is an error. With ``keeps_standby``, a ring keeps
-    its members on standby if it has no others."""
+    from (None without a record), and may block. Without it, an empty ring is an error. With
+    ``keeps_standby``, a ring keeps its members on standby if it has no others."""
 
     def __init__(
-        self, recall: Callable[[], Rings] | None = None, *, keeps_standby: bool = False
+        self, recall: Callable[[], Rings | None] | None = None, *, keeps_standby: bool = False
     ) -> None:
         self._recall = recall and cache(recall)
         self._keeps_standby = keeps_standby
@@ -89,7 +89,7 @@ class EmptyRings:
 
     def _is_unrecorded(self, old: OldFile) -> bool:
         # An empty file lists no server, and may only have been made to set its mode.
-        return bool(old.text and self.rings and self._recall and not self._recall())
+        return bool(old.text and self.rings and self._recall and self._recall() is None)
 
     def learn(self, unusable: Mapping[str, str]) -> bool:
         """Treat these rings as empty. False if that cannot help, because their last members are
@@ -111,7 +111,7 @@ class EmptyRings:
         """What to list for ``ring``, which has ``problem`` and the members ``current``."""
         if not self._recall:
             raise problem
-        last = self._recall().get(ring, [])
+        last = (self._recall() or {}).get(ring, [])
         on_standby = {member.id: member for member in current if _is_on_standby(member)}
         served = serving_among(last).members
         if demoted := [on_standby[member.id] for member in served if member.id in on_standby]:

@@ -207,8 +207,9 @@ class Renderer:
         self._expired.read_rings(facts)
         expired = self._expired.recent(now_s := anyio.current_time())
 
-        def recall() -> Rings:
-            return with_expired(self._target.recall(), expired)
+        def recall() -> Rings | None:
+            last = self._target.recall()
+            return last and with_expired(last, expired)
 
         empty, rejection = EmptyRings(recall), None
         try:

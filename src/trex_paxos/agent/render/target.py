@@ -6,8 +6,8 @@ TRex keeps two hidden files beside the rendered file, and only TRex's user and r
 - ``.FILE.trex`` is a lock that keeps out other writers. It also records whether ``then`` still has
   to run, so that a crash does not lose that step.
 - ``.FILE.rings`` records the members from which the file was rendered. A ring that becomes empty
-  keeps these members (see ``empty_rings``). It is also written with ``allow_empty``, so that the
-  file has a record when that option is turned off.
+  keeps these members (see ``empty_rings``). It is also written with ``allow_empty``, and for a text
+  that lists no ring, because a file without a record is not replaced while a ring is empty.
 
 Both hidden files contain only comments or empty lines, because Apache and Caddy also read hidden
 files when they include a directory.
@@ -71,13 +71,13 @@ def beside(file: Path, suffix: str) -> Path:
     return file.with_name(f".{file.name}.{suffix}")
 
 
-def recorded_rings(file: Path) -> Rings:
-    """The rings from which ``file`` was last rendered, as far as known. This blocks."""
+def recorded_rings(file: Path) -> Rings | None:
+    """The rings from which ``file`` was last rendered; None without a record. This blocks."""
     with suppress(OSError, ValueError):
         if is_file(record := beside(file, "rings")):
             json = record.read_bytes().removeprefix(b"#").replace(b"\n#", b"\n")
             return msgspec.json.decode(json, type=dict[str, list[NodeMember]])
-    return {}
+    return None
 
 
 def read_rendered(file: Path) -> bytes | None:
@@ -195,10 +195,9 @@ class TargetFile:
             await self._on_disk(self._save_rings)
 
     def _save_rings(self) -> None:
-        if self._rings:
-            with suppress(OSError):  # a full disk must not stop the proxy's reload
-                self._write_record(msgspec.json.encode(self._rings))
-                return
+        with suppress(OSError):  # a full disk must not stop the proxy's reload
+            self._write_record(msgspec.json.encode(self._rings))
+            return
         with suppress(OSError):  # an outdated record could bring old members back
             self._beside("rings").unlink()
 
@@ -207,8 +206,8 @@ class TargetFile:
         lines = msgspec.json.format(json, indent=1).replace(b"\n", b"\n# ")
         write_whole(self._beside("rings"), [b"# ", lines, b"\n"], only_writer=True)
 
-    def recall(self) -> Rings:
-        """The rings of :meth:`remember`, as far as known. This blocks."""
+    def recall(self) -> Rings | None:
+        """The rings of :meth:`remember`; None if they are not known. This blocks."""
         return recorded_rings(self._file) if self._rings is None else self._rings
 
     def read(self) -> bytes | None:
