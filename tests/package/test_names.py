@@ -51,6 +51,11 @@ def test_each_name_of_a_package_is_there_and_is_known_to_type_checkers(package):
         _ = module.nonsense
 
 
+def test_do_and_when_need_no_import_of_their_own():
+    code = "from trex_paxos import voters as v; print(v.do.get('a').key, v.when.__all__[0])"
+    assert run(ROOT / "tests", "-c", code) == "a config"
+
+
 def test_a_program_loads_what_it_uses_and_no_more():
     code = (
         "import sys\n"
