@@ -72,7 +72,7 @@ def switch_over(hosts: Sequence[str], old: Path | None) -> None:
     refuse_unless_confirmed(cluster.id, refusals)
     rings.take_from(cluster.voters.values())
     deliveries = [each for each in machines.deliverable() if each.host in hosts]
-    known = {each.host for each in (*cluster.voters.values(), *deliveries)}
+    known = {each.host for each in (*map(Delivery.of, cluster.voters.values()), *deliveries)}
     for host in (each for each in hosts if each not in known):
         to_do(f"{host} got no files, because {machines.PATH} lists no valid credentials for it.")
     # The voters come first, because a machine's first backup needs a leader.

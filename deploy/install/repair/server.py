@@ -28,8 +28,8 @@ def install_if_needed(host: str, command: str = "run") -> None:
         if other := other_owner(host):
             raise ssh.OtherClusterError(host, other)
         say(f"Installing TRex on {host}.")
-        command = ("bash", "-c", '. "$0" && install_on "$1"', _FUNCTIONS, host)
-        if subprocess.call(command, stdin=subprocess.DEVNULL):
+        install = ("bash", "-c", '. "$0" && install_on "$1"', _FUNCTIONS, host)
+        if subprocess.call(install, stdin=subprocess.DEVNULL):
             raise RepairError(f"install_on failed for {host}. The cause is shown above.")
 
 
