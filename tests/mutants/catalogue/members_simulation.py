@@ -34,7 +34,7 @@ _EDITS = (
     ("3-holder-drains-again", "any client's up ends a drain, at the holder", MARKS, ('if member.state != "up":', "if True:"), UNDO),
     ("3-leader-drains-again", "and at the leader", MEMORY, ('damaged.state == "up" or lacks_drain', "lacks_drain"), UNDO),
     ("4-never-fails", "a member whose check fails goes down", HEALTH, ("length=self.length + 1", "length=1"), STORM),
-    ("5-writes-at-rest", "only a difference is written", HEALTH, ("if is_other or (may_rewrite and _has_changed(self.error, errors)):", "if True:"), STORM),
+    ("5-writes-at-rest", "only a difference is written", HEALTH, ("if self.takes_new_error(new, errors if may_rewrite else ()):", "if True:"), STORM),
     ("6-silence-is-loss", "silent voters are no loss", HOLDER, (", on_revival=lambda: None", ""), STORM),
     ("7-interval", "a check has its interval", HOLDER, ("+ self._options.check_interval_s", "+ 1"), SETTINGS),
     ("7-timeout", "its timeout", CHECKS, ("move_on_after(self.timeout_s)", "move_on_after(1.25)"), SETTINGS),
