@@ -8,7 +8,7 @@ MODEL = "model.py::test_no_watcher_misses_repeats_or_reorders_an_event[20]"
 def _of(module: str, name: str, rule: str, old: str, new: str, test: str) -> Mutant:
     test = test if test == MODEL else f"rules.py::test_{test}"
     file = f"add_ons/etcd/watch/{module}.py"
-    return one(f"etcd-watch-{name}", rule, file, old, new, f"etcd/watch/test_watch_{test}")
+    return one(f"etcd-watch-{name}", rule, file, old, new, f"add_ons/etcd/watch/test_watch_{test}")
 
 
 # fmt: off

@@ -56,7 +56,7 @@ _WITH_STAMPS = (
 )  # fmt: skip
 
 MUTANTS = tuple(
-    one(f"http-node-{name}", rule, file, old, new, f"node/http/{tests}.py::test_{test}")
+    one(f"http-node-{name}", rule, file, old, new, f"add_ons/node/http/{tests}.py::test_{test}")
     for tests, edits in (("test_nodes", _WORK), ("test_stamped_nodes", _WITH_STAMPS))
     for name, rule, file, old, new, test in edits
 )

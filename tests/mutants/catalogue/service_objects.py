@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-_SERVICE, _TESTS = "add_ons/service/", "service/objects/test_"
+_SERVICE, _TESTS = "add_ons/service/", "add_ons/service/objects/test_"
 _RIGHTS, _RECIPES = "snapshots/objects/rights.py", "snapshots/objects/recipes.py"
 _STANDARD, _INNER = "snapshots/objects/standard.py", "definition/inner_functions.py"
 _NO_WAY = "listed_names.py::test_listed_names_give_no_way_to_others"

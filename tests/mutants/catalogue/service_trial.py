@@ -3,7 +3,7 @@
 from tests.mutants.tree import one
 
 _SERVICE = "add_ons/service/"
-_TRIAL, _OBJECTS = "add_ons/service/test_trial.py::test_", "service/objects/test_"
+_TRIAL, _OBJECTS = "add_ons/service/test_trial.py::test_", "add_ons/service/objects/test_"
 _WIDE = (
     "add_ons/service/test_properties.py::"
     "test_at_level_7_only_a_wrong_hook_is_refused_and_the_rest_comes_back_exactly"
