@@ -85,7 +85,7 @@ def test_a_named_add_on_runs_although_nothing_has_changed(repository):
 def test_a_run_goes_on_after_a_failure_and_says_what_it_skips(repository, capsys):
     for folder, passes in (("node", False), ("node/tools", True), ("etcd", True)):
         text = STORIES.format(name=folder, passes=passes)
-        repository.write(f"tests/{folder}/test_a.py", text=text)
+        repository.write(f"tests/add_ons/{folder}/test_a.py", text=text)
     assert add_ons.main([], RELEASE, repository.root) == 1
     assert (repository.root / "ran").read_text().split() == ["node", "node/tools", "etcd"]
     node, partitions, service, _ = capsys.readouterr().out.splitlines()
