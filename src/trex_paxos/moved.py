@@ -71,6 +71,7 @@ _PREFIX = "trex_paxos."
 _RENAMED = {
     "trex_paxos.voters.driver": "trex_paxos.client.driver",
     "trex_paxos.runtime.deliveries": "trex_paxos.client.deliveries",
+    "trex_paxos.runtime.cluster_file": "trex_paxos.runtime.identity.cluster_file",
     "trex_paxos.voters.do": "trex_paxos.client.do",
     "trex_paxos.voters.when": "trex_paxos.client.when",
     "trex_paxos.voters.client": "trex_paxos.client",

@@ -22,6 +22,8 @@ class Part(NamedTuple):
 CORE = ("trex_core/*",)
 RUNTIME = (
     "src/trex_paxos/runtime/*",
+    "src/trex_paxos/client/deliveries.py",
+    "src/trex_paxos/client/kept_leases.py",
     *(f"src/trex_paxos/{name}.py" for name in ("__init__", "add_ons", "commands", "moved")),
 )
 DEPENDENCIES = ("pyproject.toml", ".ci/constraints.txt")

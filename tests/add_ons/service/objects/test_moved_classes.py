@@ -6,7 +6,7 @@ from tests.add_ons.service.objects.holding import back_again, holder, holding
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.ring import Move, RingSettings, key_token
 from trex_paxos.core.metadata.rings.ring import built
-from trex_paxos.voters import Progress, Route, Rows, Ticket, TokenGuard, do
+from trex_paxos.voters import Progress, Route, Rows, Ticket, TokenGuard, do, read_cluster
 
 pytestmark = pytest.mark.compatibility
 
@@ -27,6 +27,7 @@ MOVE = Move(1, 2, ("a",), ("b",))
         (Progress(7), {"state_packages": ("trex_paxos.runtime",)}, f"{DELIVERIES}:Progress"),
         (TokenGuard, {"state_packages": (VOTERS,)}, f"{VOTERS}.client.locks:TokenGuard"),
         (Ticket, {"state_packages": (VOTERS,)}, f"{VOTERS}.driver.pipeline:Ticket"),
+        (read_cluster, {"state_packages": ("trex_paxos",)}, "runtime.cluster_file:read_cluster"),
         (do.put, {"state_packages": (VOTERS,)}, f"{VOTERS}.do:put"),
         (Route("mail", "0", "a", None, 7), {"state_packages": (GROUPS,)}, f"{GROUPS}:Route"),
     ],
