@@ -158,8 +158,8 @@ def divergence_advice(found: Divergence, voter: int, machine: str) -> str:
     else:
         remedy = (
             "A majority may be wrong: the voter that has run longest without a restore may hold "
-            "the only correct copy. Check the data of each side, and create a new cluster from the "
-            "correct one: `trex init DIR --seed FILE`."
+            "the only correct copy. Check the data of each side, and go back to the correct one: "
+            "`trex-voter recover --seed FILE --go-back`."
         )
     return f"{_BACKUP} {_restores(found, voter)} {causes} {remedy} {_PAGE}"
 

@@ -1,6 +1,6 @@
 """Takes and inspects backups, and reads them back when a cluster is restored.
 
-A backup comes from a voter, or from a listener's DuckDB file. A restore starts a new cluster from
+A backup comes from a voter, or from a listener's DuckDB file. A new cluster can start from
 one or more *seeds*, which are backups or data salvaged from voters.
 """
 

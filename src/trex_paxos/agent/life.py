@@ -304,7 +304,7 @@ class Agent:
             Credentials(credentials, cluster.cluster_id_bytes)
             if self._listener.has_other_cluster(cluster.cluster_id_bytes):
                 raise ConfigError(
-                    "the cluster file now describes another cluster, for example after a restore. "
+                    "the cluster file now describes another cluster. "
                     "A reload would keep the leases of the old cluster. Restart the agent"
                 )
         if (self._http or settings.http_write or settings.dns) and self._listener.is_cut_off():

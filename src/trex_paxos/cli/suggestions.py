@@ -45,7 +45,7 @@ MEANT: Final = {
     "handover": ("leader handover",),
     "issue": ("cert issue",),
     "backup": ("snapshot save",),
-    "restore": ("init --seed",),
+    "restore": ("snapshot restore",),
     "rotate": ("keys rotate",),
     "shard": ("shards",),
     "partition": ("partitions",),

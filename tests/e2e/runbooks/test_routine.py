@@ -122,7 +122,7 @@ async def test_a_backup_is_restored(tmp_path):
         assert not old.view.trouble, "voters that are down are no other cluster"
 
         assert "green" in await operator.type(by_hand.RESTORE)
-        await until_async(lambda: "as after a restore" in screen_text(old), SOON_S, every_s=0.2)
+        await until_async(lambda: "another cluster now" in screen_text(old), SOON_S, every_s=0.2)
         assert "start trex-dash with the new cluster file" in old.view.trouble
         assert not opinion_of(old).may_stop
 

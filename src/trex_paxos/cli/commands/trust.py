@@ -125,7 +125,7 @@ def cert_trust(
         typer.Option("--common-name", help="Match PATTERN against the certificate's common name."),
     ] = False,
     confirm: Annotated[
-        bool, typer.Option("--confirm", help="Turn the rule on again after a restore.")
+        bool, typer.Option("--confirm", help="Turn the rule on again after a recovery.")
     ] = False,
     remove: Annotated[
         bool,
@@ -156,7 +156,7 @@ def cert_trust(
     """Grant permissions to certificates from an external CA, such as Vault or cert-manager.
 
     With --ca, --match and --role, this creates or replaces the rule. A client that it accepts is
-    called RULE/NAME. After a restore, a rule stays off until you pass --confirm.
+    called RULE/NAME. After a recovery from a backup, a rule stays off until you pass --confirm.
 
     Exactly one name in a certificate must match, and wildcard certificates are rejected. If several
     rules match, the first applies: rules without * come first, and each group is sorted by name. A

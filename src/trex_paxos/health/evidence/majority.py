@@ -829,7 +829,7 @@ _MAY_BE_STOPPED: Final = (
 )
 _LISTENS: Final[Mapping[Silence | None, str]] = {
     "foreign": "A process is running there, but it does not belong to the cluster of these "
-    "credentials. If the cluster was restored or created again, install the new cluster file and "
+    "credentials. If the cluster was replaced with a new one, install the new cluster file and "
     "credentials on the machine that still has the old ones. Otherwise, check the address.",
     "certificate": "A process is running there, but TLS failed. Check the clocks of both machines, "
     "and the certificates: `trex cert show` says when they end.",
