@@ -254,6 +254,16 @@ class Site:
         assert told.code == 0, told.text
         return told.text
 
+    async def status_says(self, words: str) -> None:
+        """Wait until `trex status` prints these words."""
+        texts = []
+
+        async def says():
+            texts.append((await self.trex("status")).text)
+            return words in texts[-1]
+
+        await eventually(says, lambda: texts[-1].partition("Writes")[2])
+
     async def try_recover(self, voter: int, *options: object) -> Told:
         return await self.trex_voter("recover", "--id", voter, "--accept-loss", *options)
 

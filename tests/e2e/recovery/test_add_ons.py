@@ -42,7 +42,7 @@ async def test_a_services_replica_drops_the_lost_call(site):
 
     async def has(*texts):
         await replica.barrier(SOON_S)
-        return await replica.service.read() == list(texts)
+        return replica.local.read() == list(texts)
 
     await notes.note("kept")
     await leave_voter_1_behind(site, await site.put("kept"))

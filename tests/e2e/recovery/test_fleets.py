@@ -116,7 +116,7 @@ async def test_the_survivor_has_missed_writes(site, release):
 
     await site.add(2, 3)
     await fleet.follows(slot)
-    left = "SELECT * FROM member_events WHERE member = 'marked' AND event = 'left'"
+    left = "SELECT * FROM member_events WHERE id = 'marked' AND event = 'left'"
     assert await stored_rows(site.cluster, left, slot) == []
     assert "Nothing to change" in await site.add(2, 3)
 

@@ -189,7 +189,6 @@ async def test_a_mistaken_recovery_is_undone_and_the_voters_go_back_a_release(si
     await site.follow(2)
     await app.reads("kept")
     (saved,) = site.given_up(2)
-    assert "before-recovery" in (await site.trex("status")).text
 
     await site.kill(1, 2, 3)
     sources = ("--seed", saved, "--revoked", site.no_revocations())

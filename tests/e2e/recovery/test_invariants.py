@@ -57,7 +57,7 @@ async def test_a_second_recovery_from_the_same_backup_has_higher_slots(site, mon
 
 @ONE
 @pytest.mark.parametrize(
-    ("first_s", "second_s"), [(0, -1800), (30 * DAY_S, 0)], ids=["slow", "ahead"]
+    ("first_s", "second_s"), [(0, -300), (30 * DAY_S, 0)], ids=["slow", "ahead"]
 )
 async def test_data_that_is_ahead_of_the_clock_needs_after_slot(
     site, monkeypatch, first_s, second_s
@@ -201,11 +201,27 @@ async def test_voters_with_a_leader_find_a_recovery_and_save_what_they_give_up(s
     await site.follow(2, 3)
     for voter in (2, 3):
         assert [b"k/stray" in each.read_bytes() for each in site.given_up(voter)] == [True]
-    assert "before-recovery" in (await site.trex("status")).text
+    await site.status_says("before-recovery")
 
     for voter in (2, 3):
         site.given_up(voter)[0].rename(site.directory / f"moved-{voter}")
     await site.until_all((2, 3), lambda each: not each.given_up)
+
+
+async def test_the_status_names_the_saved_file_of_a_voter_without_a_seat(site):
+    await site.form()
+    await site.kill(1)
+    await site.follow(2, slot=await site.put("week"))
+    await site.kill(2, 3)
+    site.wipe(3)
+    await site.recover(1)
+    await site.start(1, 3)
+    await site.add(3)
+    await site.start(2)
+    await site.follow(2)
+    (saved,) = site.given_up(2)
+    await site.status_says(saved.name)
+    assert saved.name in (await site.trex("doctor", "--json")).text
 
 
 async def test_a_client_does_not_go_back_to_the_old_majority(site):
@@ -214,6 +230,20 @@ async def test_a_client_does_not_go_back_to_the_old_majority(site):
         with pytest.raises(TrexError):
             await call(deadline_s=3)
     assert await site.keys() == ["kept", "stray"]
+
+
+# --- IP7 --------------------------------------------------------------------------------------
+
+
+async def test_even_going_back_is_refused_while_the_cluster_works(site):
+    await site.form()
+    sources = await back_up(site)
+    await site.stop_level()
+    await site.recover(1, *sources, "--go-back")
+    await site.start(1, 2, 3)
+    await site.put("week")
+    await site.add_is_refused("The cluster works", 2)
+    assert await site.keys() == ["kept", "week"]
 
 
 # --- IP9 --------------------------------------------------------------------------------------

@@ -58,7 +58,7 @@ lazy from trex_paxos.core.wire.messages import Status
 lazy from trex_paxos.health.evidence.evidence import Evidence
 lazy from trex_paxos.health.gather import own_pauses
 lazy from trex_paxos.health.gather.probes import gather
-lazy from trex_paxos.health.gather.replies import evidence_of, raise_if_untrusted
+lazy from trex_paxos.health.gather.replies import evidence_of, raise_if_untrusted, unseated_voters
 lazy from trex_paxos.health.gather.revoked import read_revoked, revoked_voters
 lazy from trex_paxos.health.gather.ring_probe import VerdictReader
 lazy from trex_paxos.health.judge.certificates import how_to_confirm
@@ -504,7 +504,8 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
 
     async def complete(found: dict[int, Status | Unavailable]) -> Evidence:
         revoked = await revoked_voters(driver.cluster, folder, found)
-        return evidence_of(driver.cluster, found, revoked)
+        unseated = await unseated_voters(cluster, driver, found, STATUS_S)
+        return replace(evidence_of(driver.cluster, found, revoked), unseated=unseated)
 
     async def ask() -> tuple[dict[int, Status | Unavailable], Evidence]:
         found = await ask_statuses(driver, call.deadline_s)

@@ -153,6 +153,8 @@ class Evidence(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     source: str = ""
     """Where the cluster file is from."""
     replies: tuple[Reply, ...] = ()
+    unseated: Mapping[int, Status] = {}
+    """The voters of the cluster file that answer, but have no vote, as after a recovery."""
     offsets_ms: Mapping[int, int] = {}
     """How far each voter's wall clock is ahead of this machine's."""
     places: tuple[Place, ...] = ()

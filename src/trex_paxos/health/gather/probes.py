@@ -161,6 +161,7 @@ async def gather(
         source=source,
         view=best.view(),
         replies=tuple(replies[voter] for voter in today.voter_ids),
+        unseated={voter: answers[voter] for voter in answers if voter not in today.voter_ids},
         offsets_ms={**best.offsets_ms, **voters.offsets_ms},
         places=tuple(machine.places),
         here=msgspec.structs.replace(

@@ -7,10 +7,15 @@ from __future__ import annotations
 import ssl
 import time
 from collections.abc import Mapping
+from contextlib import suppress
+
+import anyio
 
 from trex_paxos.client.driver.connection import HungUp, NotTrusted
+from trex_paxos.client.driver.driver import Driver
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry
+from trex_paxos.core.eras import generation_of
 from trex_paxos.core.request_errors import Rejected, TrexError, Unauthorized, Unavailable
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.health.evidence.evidence import Evidence
@@ -33,6 +38,25 @@ def evidence_of(
         replies=tuple(reply_of(config.voter(voter), each) for voter, each in found.items()),
         revoked=revoked,
     )
+
+
+async def unseated_voters(
+    file: ClusterConfig, driver: Driver, found: Mapping[int, Status | Unavailable], wait_s: float
+) -> dict[int, Status]:
+    """After a recovery, the statuses of the voters of the cluster ``file`` that are not in
+    ``found``. A voter that has returned late has no vote, but may have saved lost writes."""
+    unseated: dict[int, Status] = {}
+
+    async def ask(entry: VoterEntry) -> None:
+        with suppress(TrexError):
+            unseated[entry.id] = await driver.status_at(entry.host, entry.client_port, wait_s)
+
+    if any(isinstance(each, Status) and generation_of(each.eras) for each in found.values()):
+        async with anyio.create_task_group() as group:
+            for entry in file.voters:
+                if entry.id not in found:
+                    group.start_soon(ask, entry)
+    return unseated
 
 
 def reply_of(

@@ -12,7 +12,7 @@ from trex_paxos.health.fmt import count, one_line
 
 def given_up(evidence: Evidence) -> Iterator[Finding]:
     """Warn of each saved file with slots that the recovered cluster may be missing."""
-    for voter, status in evidence.statuses.items():
+    for voter, status in {**evidence.statuses, **evidence.unseated}.items():
         for each in status.given_up:
             words = f"saved its data up to slot {count(each.slot)} in {one_line(each.file)}"
             words += " before it followed a recovery"
@@ -31,7 +31,8 @@ def given_up(evidence: Evidence) -> Iterator[Finding]:
 
 def lost_revocations(evidence: Evidence) -> Iterator[Finding]:
     """Name the certificates that such files have revoked, and that the cluster accepts."""
-    files = [each for status in evidence.statuses.values() for each in status.given_up]
+    statuses = (*evidence.statuses.values(), *evidence.unseated.values())
+    files = [each for status in statuses for each in status.given_up]
     if serials := sorted({serial for each in files for serial in each.revoked}):
         yield Finding(
             "certificates", "bad", "cluster",
