@@ -14,6 +14,8 @@ Figures (`real_` is the same for the real clients):
   renewed_s         until each holder has had a renewal that it asked for after the fault
   joined_s          until all lean holders, all real ones, and each program have joined
   down_s            from the death of holders until their members are down
+  followed_s        in `recovery`, until each holder has renewed. `trex voters add` takes `added_s`
+                    of that, and the steps before it have taken `prepared_s`
   commit_ms         the median time of a commit during a flood; `each.reads` counts its reads
   gave_up           the exit code of each program that has ended instead
   gap_s             the longest time from asking for a renewal until the answer to the next.
@@ -49,6 +51,7 @@ USUAL = (
     "rest break kill hand-over cable freeze rolling restart-and-kill cold-start --holders 5000",
     "rest kill --holders 5000 --releases last",
     "cut break fleet-restart cold-start --holders 3000",
+    "recovery --holders 3000",
     "deaths slow-cut --holders 3000 --releases this last",
     "slow-cut --holders 3000 --one-certificate",
     "flood-of-few flood --holders 5000 --releases this last",

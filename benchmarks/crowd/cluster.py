@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shutil
 import signal
 import subprocess
 import threading
@@ -100,6 +101,24 @@ class Cluster:
         """Ask a voter to end, and wait until it has."""
         self.processes[voter].terminate()
         self.processes.pop(voter).wait(WAIT_S)
+
+    def prepare_recovery(self) -> None:
+        """Kill the running voters, and erase all disks but that of voter 1. Recover that one, and
+        start all voters, without waiting for them."""
+        for voter in list(self.processes):
+            self.kill(voter)
+        for voter in self.hosts:
+            if voter == 1:
+                run("trex-voter recover --id 1 --accept-loss")
+            else:
+                shutil.rmtree(FOLDER / f"voter-{voter}")
+                run(f"trex-voter format --id {voter}")
+            self.start(voter)
+
+    def add_all(self) -> None:
+        """Put a prepared recovery to use."""
+        places = " ".join(f"{each.host}:{each.client_port}" for each in self.config.voters)
+        self.trex(f"voters add {places} --deadline {WAIT_S}").check_returncode()
 
     def may_stop(self, voter: int) -> bool:
         """True if `trex status` allows that."""

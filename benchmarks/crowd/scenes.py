@@ -203,6 +203,20 @@ def cold_start(stage: Stage) -> Iterator[None]:
     return _restart(stage, with_voters=True)
 
 
+def recovery(stage: Stage) -> Iterator[None]:
+    """All disks but one are lost. No holder restarts. Times count from `trex voters add`."""
+    stage.cluster.prepare_recovery()
+    stage.figures["prepared_s"] = stage.seconds
+    stage.begin()
+    stage.order("expect")
+    stage.cluster.add_all()
+    stage.figures["added_s"] = stage.seconds
+    stage.wait("all follow", lambda: stage.have_all("joined", "renewed"))
+    stage.figures["followed_s"] = stage.seconds
+    stage.wait_renewed()
+    yield
+
+
 def _restart(stage: Stage, *, with_voters: bool) -> Iterator[None]:
     programs = start_programs()
     successors = stage.lean.successors(), stage.real.successors()
@@ -262,4 +276,5 @@ SCENES: dict[str, Callable[[Stage], Iterator[None]]] = {
     "flood-of-few": flood_of_few,
     "fleet-restart": fleet_restart,
     "cold-start": cold_start,
+    "recovery": recovery,
 }

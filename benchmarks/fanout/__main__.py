@@ -21,6 +21,8 @@ Figures:
   followers_cores   the same for all real and lean followers together
   busy              the share of this machine in use. Near 1, the delays measure the machine
   metrics           what the voters' metrics say of followers, summed
+  followed_s        in `recovery`, from the start of `trex voters add` until all have a new write.
+                    That command takes `added_s`, and the steps before it have taken `prepared_s`
   median_ms         in `uplink`, the median time of a small write
   sent_mbit         in `uplink`, what the leader sends, including what its full link then drops
   timed_out         the first wait that took too long. The exit code is then 1
@@ -50,6 +52,7 @@ USUAL = (
     "idle rest freeze restart break burst --writes 500 --network relays",
     "idle rest burst --writes 500 --network multicast --listeners 100",
     "kill rolling --leases",
+    "recovery --leases",
     "idle deploy burst import --voters 1 --lean 327 --listeners 6",
     "idle deploy burst --voters 1 --lean 994 --listeners 6",
     "commits --lean 997 --listeners 3",
@@ -142,6 +145,8 @@ def main() -> int:
         parser.error("--listeners and --writes must be at least 2")
     if 0 < asked.lean < asked.voters or ("commits" in asked.scenes and not asked.lean):
         parser.error("--lean must give each voter a follower")
+    if "recovery" in asked.scenes and asked.lean:
+        parser.error("lean followers download no snapshot, so they cannot follow a recovery")
     if asked.voters == 1 and {"kill", "cable", "rolling", "uplink"} & set(asked.scenes):
         parser.error("the scenes kill, cable, rolling and uplink need at least three voters")
     runs = [asked]

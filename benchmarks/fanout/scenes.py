@@ -213,6 +213,27 @@ def long_break(stage: Stage) -> None:
         stage.wait_recovered()
 
 
+def recovery(stage: Stage) -> None:
+    """All disks are lost, but one that lacks the last write. No listener restarts."""
+    cluster = stage.fleet.cluster
+    if len(cluster.hosts) > 1:
+        cluster.kill(1)
+    stage.wait_all_have(stage.write())
+    began_s = time.monotonic()
+    cluster.prepare_recovery()
+    prepared_s = time.monotonic()
+    with stage.metered():
+        cluster.add_all()
+        added_s = time.monotonic()
+        stage.report_delays([stage.write()])
+    stage.figures |= {
+        "prepared_s": prepared_s - began_s,
+        "added_s": added_s - prepared_s,
+        "followed_s": time.monotonic() - prepared_s,
+    }
+    stage.wait_recovered()
+
+
 def limit(stage: Stage) -> None:
     """For all later scenes, each voter has an uplink of --mbit."""
     limit_sending(stage.fleet.cluster.hosts.values(), stage.asked.mbit)
@@ -283,6 +304,7 @@ SCENES: dict[str, Callable[[Stage], None]] = {
     "cable": cable,
     "rolling": rolling,
     "break": long_break,
+    "recovery": recovery,
     "limit": limit,
     "uplink": uplink,
     "tools": tools,
