@@ -1,0 +1,165 @@
+"""The invariants of a recovery in place, and all that a dormant voter withholds."""
+
+from tests.mutants.tree import one
+
+_RECOVERY = "trex_core/recovery.py"
+_DORMANCY = "trex_core/dormancy.py"
+_VOTER = "voters/server/voter.py"
+_FOLLOWING = "voters/server/recoveries.py"
+_STORY = "e2e/recovery/test_invariants.py::test_"
+_WORLDS = "simulation/test_recoveries.py::test_many_worlds_meet_each_refusal"
+
+MUTANTS = (
+    one(
+        "recovery-ignores-the-clock",
+        "IP1: a later recovery from the same data has higher slots",
+        _RECOVERY,
+        "slot = max(clock, last_slot, after_slot)",
+        "slot = max(last_slot, after_slot)",
+        _STORY + "a_second_recovery_from_the_same_backup_has_higher_slots",
+    ),
+    one(
+        "recovery-of-two-voters-in-one-slot",
+        "IP1: no two voters choose the same generation",
+        _RECOVERY,
+        "* _PLACES + place)",
+        "* _PLACES)",
+        _WORLDS,
+    ),
+    one(
+        "recovery-keeps-sessions",
+        "IP2: no session survives",
+        _RECOVERY,
+        "sessions=NO_SESSIONS, ",
+        "",
+        _WORLDS,
+    ),
+    one(
+        "recovery-keeps-leases",
+        "IP3: no lease can be renewed",
+        _RECOVERY,
+        "sorted(state.leases.keys() - kept)",
+        "()",
+        _STORY + "no_lease_is_renewed_but_its_lock_stays_taken",
+    ),
+    one(
+        "recovery-is-not-looked-for",
+        "IP4: a voter asks the silent voters for newer slots",
+        _FOLLOWING,
+        "whom_to_ask(silent, self._asked)",
+        "0",
+        _STORY + "voters_with_a_leader_find_a_recovery_and_save_what_they_give_up",
+    ),
+    one(
+        "recovery-is-followed-without-saving",
+        "IP5: a voter saves what it gives up",
+        _FOLLOWING,
+        "await self._save()",
+        "pass",
+        _STORY + "voters_with_a_leader_find_a_recovery_and_save_what_they_give_up",
+    ),
+    one(
+        "recovery-is-left-by-a-client",
+        "IP6: a client never goes back to a lower generation",
+        "src/trex_paxos/client/driver/topology.py",
+        "return is_replaced(status, self.eras)",
+        "return False",
+        _STORY + "a_client_does_not_go_back_to_the_old_majority",
+    ),
+    one(
+        "recovery-wakes-beside-a-working-cluster",
+        "IP7: an add is refused if a voter leads, or a majority has its data",
+        _DORMANCY,
+        "if why := why_alive(found):",
+        'if why := "":',
+        _STORY + "even_going_back_is_refused_while_the_cluster_works",
+    ),
+    one(
+        "recovery-wakes-beside-more-data",
+        "IP7: an add is refused if a voter has more data",
+        _DORMANCY,
+        "if had(best) > had(recovered) > 0:",
+        "if False:",
+        _WORLDS,
+    ),
+    one(
+        "recovery-prefers-a-stale-dormant-disk",
+        "IP7: a dormant disk counts with the slot of its data",
+        _RECOVERY,
+        "(eras.now.slot, merge([seed]))",
+        "(seed.slot, merge([seed]))",
+        _WORLDS,
+    ),
+    one(
+        "recovery-keeps-versions",
+        "IP8: the version of a permanent key moves to the recovery's slot",
+        _RECOVERY,
+        "config[key] = entry_of(key, text_or_bytes(entry.raw), slot, 0, *counted)",
+        "pass",
+        _STORY + "a_condition_on_the_version_before_a_lost_write_fails",
+    ),
+    one(
+        "recovery-forgets-revocations",
+        "IP9: a recovery keeps the revocations of all its sources",
+        "voters/recovery/in_place.py",
+        "serials |= recovery.revoked_by(seed)",
+        "pass",
+        _STORY + "going_back_keeps_the_revocations_of_the_disk",
+    ),
+    one(
+        "recovery-wakes-with-a-minority",
+        "IP10: the dormant voter insists on a majority of its own cluster file",
+        "voters/server/admin/reconfiguration.py",
+        "why_no_majority(ids, self._cluster.voter_ids)",
+        '""',
+        "e2e/recovery/test_intended.py::test_both_cluster_files_need_a_majority_and_later_ones_do_not",
+    ),
+    one(
+        "recovery-wakes-by-an-invitation",
+        "IP10: the voters copy a recovery before it is put to use",
+        _DORMANCY,
+        "return min(request.learned, default=0) < era.first - 1",
+        "return False",
+        _WORLDS,
+    ),
+    one(
+        "dormant-archive-is-open",
+        "IP10: a dormant voter's archive serves only the voters that an admin is adding",
+        "voters/server/loop/periodic.py",
+        "invited if self.recoveries.is_dormant() else None",
+        "None",
+        _STORY + "a_dormant_voters_archive_serves_nobody",
+    ),
+    one(
+        "dormant-status-is-open",
+        "IP10: a dormant voter shows no leader, eras or slots",
+        "voters/server/status.py",
+        "return shown(status)",
+        "return status",
+        _STORY + "a_dormant_voter_shows_no_leader_era_or_slot",
+    ),
+    one(
+        "dormant-stream-is-open",
+        "IP10: a dormant voter publishes nothing",
+        _VOTER,
+        "if not self._recoveries.is_dormant():  # IP10",
+        "if True:",
+        _STORY + "a_dormant_voter_sends_nothing_to_the_stream",
+    ),
+    one(
+        "dormant-lease-clock-runs",
+        "IP10: a dormant voter times no lease",
+        _VOTER,
+        "None if self._recoveries.is_dormant() else self.state.role",
+        "self.state.role",
+        _STORY + "a_lease_runs_out_only_one_ttl_after_the_add",
+    ),
+    one(
+        "dormant-reads-are-open",
+        "IP10: a dormant voter answers only status requests and changes of the voters",
+        "voters/net/clients.py",
+        "if self.hooks.is_dormant() and type(request) not in",
+        "if False and type(request) not in",
+        _STORY + "a_dormant_voter_serves_no_read_or_backup",
+    ),
+)
