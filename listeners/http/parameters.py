@@ -277,10 +277,12 @@ def select_of(body: bytes) -> Select:
 def check_repeated_name(request: Request) -> None:
     """Raise :class:`RefusedError` (400) if ``X-TRex-Name`` differs from the name in the path. A
     proxy that normalizes paths would otherwise give one lock or key two names."""
-    meant = request.headers.get("x-trex-name")
-    if meant is not None and [unquote(meant)] != list(request.path_params.values()):
+    if (header := request.headers.get("x-trex-name")) is None:
+        return
+    meant = unquote(header.encode("latin-1"))  # as bytes, so that plain UTF-8 works too
+    if [meant] != list(request.path_params.values()):
         why = (
-            f"X-TRex-Name is {unquote(meant)!r:.200}, but the path is "
+            f"X-TRex-Name is {meant!r:.200}, but the path is "
             f"{request.scope['path']!r:.200}. Nothing was done. If there is a proxy, make it pass "
             "the path unchanged. In nginx, write proxy_pass without a path, even without /"
         )
