@@ -29,7 +29,7 @@ async def test_a_path_that_differs_from_the_repeated_name_does_nothing(web, clie
 async def test_a_repeated_name_may_be_plain_utf_8(web, client):
     """Go's ``Do`` encodes the path that it is given, but repeats the name as it is."""
     await client.put("bäckup", "1")
-    assert (await web.ask("/v1/config/b%C3%A4ckup", x_trex_name="bäckup".encode())).status == 200
+    assert (await web.ask("/v1/config/b%C3%A4ckup", x_trex_name="bäckup")).status == 200
 
 
 async def test_a_lease_shows_its_remaining_time_and_is_not_renewed(web):
