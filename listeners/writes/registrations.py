@@ -148,6 +148,12 @@ class RegistrationRoutes:
                 raise RefusedError(409, "lease_in_use", why)
             if holder in state.leases or not decisions.can_be_taken_over(found):
                 raise RefusedError(409, "exists", why_taken(replace(found, lease=holder)))
+            if sender.agent and not is_of_agent(found, sender.agent):  # or the caller could end it
+                why = (
+                    f"member {about.id!r} is in its grace period, and was not registered at this "
+                    "agent's socket. To free the id sooner, run `trex members leave`"
+                )
+                raise RefusedError(409, "exists", why)
             marks = decisions.marks_to_keep(found, None, lease, serves=False)
         elif new.grace_ms:
             await sender.check_grace_period(about.id, about.wait_s)

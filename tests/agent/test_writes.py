@@ -114,7 +114,6 @@ def txn(*operations):
 
 
 @pytest.mark.anyio
-@pytest.mark.full
 async def test_the_agents_certificate_limits_every_write(sockets, client):
     here = sockets[0]
     for prefix, status in (("web/", 200), ("db/", 403)):
@@ -142,7 +141,6 @@ async def test_the_agents_certificate_limits_every_write(sockets, client):
 
 
 @pytest.mark.anyio
-@pytest.mark.full
 @pytest.mark.parametrize("grace_ms", [0, 600_000])
 @pytest.mark.parametrize("number", [0, 2], ids=["with-prefix", "unlimited"])
 async def test_no_caller_changes_another_machines_member(sockets, client, number, grace_ms):
@@ -168,6 +166,19 @@ async def test_no_caller_changes_another_machines_member(sockets, client, number
     assert again.error == (409, "lease_in_use")
     assert await client.member(name) == before
     assert (await there.delete(f"leases/{lease}")).status == 200, "its own machine may"
+    if grace_ms:
+        assert (await register_anew(here, name)).error == (409, "exists")
+        assert (await register_anew(there, name)).status == 200
+
+
+async def register_anew(socket, name):
+    """The answer to a registration without a grace period, once the old lease's end has arrived."""
+    await socket.get("config?read=linearizable&prefix=web/")
+    lease = await socket.grant()
+    with anyio.fail_after(SOON_S):
+        while (answer := await socket.put(f"registrations/{name}?lease={lease}", {})).status == 503:
+            pass  # the leader has just marked the member silent
+    return answer
 
 
 @pytest.mark.anyio
