@@ -226,7 +226,8 @@ class Files:
 
     def _first_with_all_above(self, fixed: int) -> Head | None:
         for head in reversed(self.heads):
-            if head.header.last_slot <= fixed:
+            # A cursor must read a header that jumps beyond `fixed`, as after a recovery.
+            if max(head.header.last_slot, head.header.fixed) <= fixed:
                 return head
         return None
 

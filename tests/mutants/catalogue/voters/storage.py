@@ -159,8 +159,8 @@ MUTANTS = (
         "snapshot-seam-off-by-one",
         "entries go on at the very slot after a snapshot",
         READER,
-        "            if head.header.last_slot <= fixed:\n",
-        "            if head.header.last_slot <= fixed + 1:\n",
+        "            if max(head.header.last_slot, head.header.fixed) <= fixed:\n",
+        "            if max(head.header.last_slot, head.header.fixed) <= fixed + 1:\n",
         "voters/archive/test_archive.py::test_a_base_has_every_value_above_it_behind_it",
     ),
     one(
