@@ -72,7 +72,9 @@ def recover(voter: Voter, seeds: Sequence[trex.Snapshot], *, accepts_loss: bool)
     for place, seed in enumerate(seeds, 1):
         name = f"{voter_steps.SEEDS}/{place}-{seed.path.name}"
         sent.append(_File(name, "trex", 0o600, seed.path.read_bytes()))
-    _transfer(voter.host, voter_steps.recover, sent, voter=voter.id, accepts_loss=accepts_loss)
+    dates_s = [seed.path.stat().st_mtime for seed in seeds]
+    arguments = {"dates_s": dates_s, "voter": voter.id, "accepts_loss": accepts_loss}
+    _transfer(voter.host, voter_steps.recover, sent, **arguments)
 
 
 def _transfer(host: str, step: ssh.Step, sent: Sequence[_File], **arguments: object) -> None:

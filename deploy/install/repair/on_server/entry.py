@@ -10,7 +10,13 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from repair.on_server.delivery import read_keys, receive
-from repair.on_server.followers import join_new_cluster, leave_old_cluster, list_backups, read_file
+from repair.on_server.followers import (
+    date_of,
+    join_new_cluster,
+    leave_old_cluster,
+    list_backups,
+    read_file,
+)
 from repair.on_server.host import ETC, StepError, cluster_id_in, owner, say
 from repair.on_server.journal import examine, is_installed, journal_elsewhere, salvage
 from repair.on_server.reply import write_reply
@@ -30,6 +36,7 @@ HAS_TERMINAL: Final = 5
 
 _Steps = tuple[Callable[..., object], ...]
 _READING: Final[_Steps] = (
+    date_of,
     enabled_voters,
     examine,
     is_installed,

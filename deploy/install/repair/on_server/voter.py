@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 from contextlib import suppress
@@ -68,15 +69,19 @@ def format_voter(text: str, voter: int, has_seed: bool) -> None:
     sync(*paths)
 
 
-def recover(files: list[dict[str, Any]], voter: int, accepts_loss: bool) -> None:
+def recover(
+    files: list[dict[str, Any]], dates_s: list[float], voter: int, accepts_loss: bool
+) -> None:
     """Run ``trex-voter recover`` with ``files``, as :func:`receive` takes them. The first is the
-    list of revoked certificates, and the others are seeds."""
+    list of revoked certificates, and the others are seeds with the dates ``dates_s``."""
     revoked, *seeds = (ETC / file["path"] for file in files)
     command = [VOTER, "recover", f"--config={ETC}/cluster.toml", f"--id={voter}"]
     command += [f"--revoked={revoked}", *(f"--seed={seed}" for seed in seeds)]
     command += ["--accept-loss"] if accepts_loss else []
     try:
         receive(files, [])
+        for seed, date_s in zip(seeds, dates_s, strict=True):
+            os.utime(seed, (date_s, date_s))
         ran = subprocess.run(command, capture_output=True, text=True, check=False)
     finally:
         shutil.rmtree(ETC / SEEDS, ignore_errors=True)
