@@ -20,8 +20,6 @@ from trex_paxos.client import do
 from trex_paxos.core.seed import split_seed
 from trex_paxos.testing.blocking import open_cluster_blocking
 
-pytestmark = pytest.mark.full
-
 SAVED = {"app/changed": "old secret", "app/gone": "1", "other": "1"}
 SPOILT = {"app/changed": "new secret", "app/new": "1", "other": "2"}
 

@@ -117,6 +117,9 @@ upgrade raise
 snapshot
 snapshot save X.backup
 snapshot verify X.backup
+config put X5 X
+members join X5 --zone X
+snapshot restore X.backup --members --yes
 service dump X --from X.backup
 service load X.json --service X:X --out X.seed
 service rehearse X:X --from X.backup

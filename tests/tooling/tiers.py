@@ -63,6 +63,11 @@ ALWAYS_IN_GATE = (
     "tests/released/test_released.py::",
     "tests/core/metadata/test_released_results.py::",
     "tests/doors/",
+    "tests/agent/test_writes.py::test_the_agents_certificate_limits_every_write",
+    "tests/agent/test_writes.py::test_no_caller_changes_another_machines_member",
+    "tests/cli/test_restore.py::test_keys_come_back_while_leases_and_locks_stay",
+    "tests/voters/recovery/test_in_place.py::test_the_library_wakes_a_recovery",
+    "tests/voters/server/test_even_ring.py::test_the_setting_precedes_a_member",
     # The lists that choose tests.
     "tests/tooling/test_tiers.py::",
     "tests/tooling/manual/test_rule_tags.py::",

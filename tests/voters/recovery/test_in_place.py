@@ -27,8 +27,6 @@ from trex_paxos.voters.storage.reader import Cursor, Files
 from trex_paxos.voters.storage.segments import JournalError
 from trex_paxos.voters.storage.snapshots import Snapshots
 
-pytestmark = pytest.mark.full
-
 
 class Site(Here):
     def admin(self):

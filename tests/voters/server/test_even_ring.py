@@ -15,7 +15,7 @@ from trex_paxos.testing import open_cluster
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 
 # ruff: noqa: F811 - the fixture is imported
-pytestmark = [pytest.mark.anyio, pytest.mark.full]
+pytestmark = pytest.mark.anyio
 
 
 @pytest.fixture
