@@ -31,6 +31,7 @@ def rotate_keys(*, asks: bool) -> None:
     for voter in cluster.voters.values():
         ssh.require_reachable(voter.host, f"Repair, replace or remove voter {voter.id} first.")
     machines.review(cluster.voters.values(), (), asks=asks)
+    rings.take_from(cluster.voters.values())  # again, because the question may have waited long
     plan = files.load_plan(_PLAN, Rotation)
     is_resumed, keys = plan is not None, _key_numbers()
     plan = plan or Rotation(keys)

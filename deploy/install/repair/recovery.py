@@ -135,6 +135,8 @@ class _Recovery:
 
     def _require_same_voters(self, status: trex.Status) -> None:
         """Stop if a working cluster has a voter that the operator has elsewhere, or not at all."""
+        if any(status.hosts.get(each.id) == "" for each in self._moved_away):  # a log without hosts
+            raise RepairError(WORKS)
         seatless = self._new.voters.keys() - status.hosts.keys()
         if difference := checks.difference_between(self._new, status, seatless):
             raise RepairError(f"{WORKS}\n{difference}")

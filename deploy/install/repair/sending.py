@@ -31,6 +31,7 @@ def send_all(*, asks: bool) -> None:
 
 def send_everywhere(cluster: ClusterFile) -> None:
     """As :func:`send_all`, after the operator has reviewed the list of machines."""
+    rings.take_from(cluster.voters.values())  # a colleague may have rotated them at any time
     deliveries = machines.deliverable(
         [*map(Delivery.of, cluster.voters.values()), *machines.read()]
     )

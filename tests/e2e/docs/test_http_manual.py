@@ -15,7 +15,7 @@ import pytest
 
 from tests.e2e.docs.manual import BIN, DEADLINE_S
 from tests.helpers.readme import README, blocks, run_block
-from tests.listeners.writes.languages import PACKAGE, NODE
+from tests.listeners.writes.languages import NODE, PACKAGE
 from trex_paxos import connect_blocking
 from trex_paxos.dashboard.local import LocalCluster
 

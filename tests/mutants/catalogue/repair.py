@@ -90,4 +90,12 @@ MUTANTS = (
         "if each.name in states",
         f"{TEST}revoked_credentials_are_not_sent",
     ),
+    one(
+        "repair-sends-replaced-keys",
+        "the keys are taken from the voters just before they are sent",
+        f"{REPAIR}/sending.py",
+        "rings.take_from(cluster.voters.values())  # a colleague",
+        "# a colleague",
+        "deploy/test_colleagues_keys.py::test_repeating_a_colleagues_move_keeps_the_keys_that_it_has_replaced",
+    ),
 )
