@@ -45,10 +45,8 @@ DEAD_MS: Final = 30_000
 QUORUM_MS: Final = 2_000
 """A voter has a quorum if a majority has answered the leader within this time. This is longer than
 a typical election."""
-LONG_SYNC_MS: Final = 1_000
-"""A voter reports a sync that takes longer than this."""
 LONG_SYNC_KEPT_MS: Final = 300_000
-"""For how long a voter reports such a sync."""
+"""For how long a voter reports a sync that took longer than ``waits.LONG_SYNC_MS``."""
 STALL_MS: Final = 2_000
 """A commit, a sync or a vote that has been waited for longer than this is stalled. Even on a busy
 cluster they take far less."""

@@ -5,8 +5,12 @@ For example, the leader's disk may have stalled, or the votes of other voters ma
 
 from __future__ import annotations
 
-from trex_paxos.core.monitoring.vitals import LONG_SYNC_MS
+from typing import Final
+
 from trex_paxos.core.wire.messages import Waits
+
+LONG_SYNC_MS: Final = 1_000
+"""A voter reports a sync that takes longer than this."""
 
 
 def with_holdup(error: str, waits: Waits) -> str:

@@ -12,7 +12,8 @@ from collections import deque
 from typing import Final
 
 from trex_paxos.core.monitoring.alarms import DISK_STALL_ADVICE
-from trex_paxos.core.monitoring.vitals import LONG_SYNC_KEPT_MS, LONG_SYNC_MS
+from trex_paxos.core.monitoring.vitals import LONG_SYNC_KEPT_MS
+from trex_paxos.core.monitoring.waits import LONG_SYNC_MS
 from trex_paxos.core.pacing import Backoff
 from trex_paxos.voters.logs import log
 

@@ -24,8 +24,8 @@ from trex_paxos.cli.common import (
     reports_errors,
     say,
 )
-from trex_paxos.runtime.system.paths import exists, is_file
 from trex_paxos.service.cli.groups import read_groups
+lazy from trex_paxos.runtime.system.paths import exists, is_file
 
 if TYPE_CHECKING:
     from trex_paxos.core.seed import Seed

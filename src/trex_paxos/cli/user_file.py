@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from trex_paxos.cli.common import REFUSED, USAGE, end, say
-from trex_paxos.runtime.system.paths import exists, is_dir
+lazy from trex_paxos.runtime.system.paths import exists, is_dir
 
 if TYPE_CHECKING:
     from trex_paxos.runtime.http.users import Password, User

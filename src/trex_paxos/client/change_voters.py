@@ -22,7 +22,7 @@ from trex_paxos.core.addresses import split_port, why_no_host, with_port
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.dormancy import is_ordinary
 from trex_paxos.core.eras import ERA_SLOTS
-from trex_paxos.core.monitoring.vitals import LONG_SYNC_MS
+from trex_paxos.core.monitoring.waits import LONG_SYNC_MS
 from trex_paxos.core.request_errors import OutcomeUnknown, Rejected, TrexError, Unavailable
 from trex_paxos.core.wire.messages import Era, Eras, Seat, Status
 

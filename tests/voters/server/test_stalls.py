@@ -9,7 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from tests.voters.here import SOON_S, Here, some_cluster
-from trex_paxos.core.monitoring.vitals import LONG_SYNC_KEPT_MS, LONG_SYNC_MS, STALL_MS, checks
+from trex_paxos.core.monitoring.vitals import LONG_SYNC_KEPT_MS, STALL_MS, checks
+from trex_paxos.core.monitoring.waits import LONG_SYNC_MS
 from trex_paxos.core.paxos.state import Ack, Flight, Follower, Leader, Propose, first_state
 from trex_paxos.core.wire.messages import (
     Accept,

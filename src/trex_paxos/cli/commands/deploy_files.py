@@ -11,10 +11,10 @@ import typer
 
 import trex_paxos
 from trex_paxos.cli.common import BROKEN, end, reports_errors
-from trex_paxos.runtime.system.paths import is_dir
 lazy from trex_paxos.health.fmt import visible
 lazy from trex_paxos.runtime.system.durable import make_folder, write_whole
 lazy from trex_paxos.runtime.system.files import reason_of
+lazy from trex_paxos.runtime.system.paths import is_dir
 
 app = typer.Typer()
 

@@ -12,7 +12,6 @@ import typer
 lazy import anyio
 
 from trex_paxos.cli.common import NO_QUORUM, REFUSED, Call, end, on_cluster, say
-from trex_paxos.runtime.system.paths import is_dir
 lazy from trex_paxos.admin.authority import (
     AUTHORITY_FOLDER,
     ISSUED_FOLDER,
@@ -34,6 +33,7 @@ lazy from trex_paxos.health.evidence.majority import listed
 lazy from trex_paxos.health.gather.replies import evidence_of
 lazy from trex_paxos.health.gather.revoked import ask_lists, joined, revoked_if_known, serials_shown
 lazy from trex_paxos.runtime.identity.credentials import Credentials
+lazy from trex_paxos.runtime.system.paths import is_dir
 
 RETRY_S: Final = 0.1
 """Seconds between two attempts of `trex cert revoke` to reach a voter."""

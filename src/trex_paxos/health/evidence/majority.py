@@ -19,7 +19,8 @@ import msgspec
 
 from trex_paxos.core.dormancy import dormancy_of
 from trex_paxos.core.monitoring.alarms import DISK_STALL_ADVICE
-from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS, LONG_SYNC_MS, STALL_MS
+from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS, STALL_MS
+from trex_paxos.core.monitoring.waits import LONG_SYNC_MS
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, MissingVote, Status, VoterDigest, Waits
 from trex_paxos.health import fmt
 from trex_paxos.health.codes import Code
