@@ -274,7 +274,7 @@ def test_the_trial_passes_here_and_notices_a_library_that_is_imported_late(tmp_p
     assert "starlette" in tried().stderr
 
 
-@pytest.mark.parametrize("home", ["/root", "/home/anna"])
+@pytest.mark.parametrize("home", ["/root", "/home"])
 def test_a_python_that_systemd_hides_from_the_units_is_rejected(tmp_path, home):
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin/python").symlink_to(f"{home}/no-such-python/bin/python3.15")
