@@ -25,7 +25,7 @@ FEATURES: Final = {
 """The package of each add-on, relative to ``trex_paxos``, and what users call the feature."""
 
 
-class AddOnMissingError(ImportError, BaseTrexError):
+class AddOnMissingError(ModuleNotFoundError, BaseTrexError):
     """A feature was asked for, but the feature's add-on has been removed from this installation."""
 
 

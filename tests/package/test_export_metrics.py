@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import re
 import shutil
@@ -85,8 +86,9 @@ def test_a_stale_listener_shows_until_it_is_closed(cluster, monkeypatch):
     until(lambda: scraped("trex_ready") == 1)
     assert all(each.name.startswith("trex_") for each in scraped.registry.collect())
     cluster.stop(1)
-    later_ms = replica.clock_ms() + 2 * OLD_MS
-    monkeypatch.setattr(replica, "clock_ms", lambda: later_ms)
+    # Each reading is much later, so a confirmation that was still on its way is old too.
+    later_ms = itertools.count(replica.clock_ms() + 2 * OLD_MS, 2 * OLD_MS)
+    monkeypatch.setattr(replica, "clock_ms", lambda: next(later_ms))
     assert scraped("trex_ready") == 0 and scraped("trex_listener_age_seconds") > OLD_MS / 1000
     listener.close()
     assert (scraped("trex_ready"), scraped("trex_listener_age_seconds")) == (1, 0)

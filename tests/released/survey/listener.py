@@ -44,7 +44,8 @@ def lines(checkout: Path) -> set[str]:
         session.start_listener(cluster, *options(opened), *writes, *insecure)
         session.trex("config put", "colour green")
         session.trex("members join", "one --address 127.0.0.1:1 --zone a --attribute rack=r1")
-        session.trex("watch", "--since 0 --count 2")
+        session.trex("config put", "shape round")
+        session.trex("watch", "--since 0 --count 3")  # the first may be the even ring's setting
         _partitions(session, cluster)
         for port in opened.values():
             until(port.is_ready)

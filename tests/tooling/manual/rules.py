@@ -27,7 +27,7 @@ DOCUMENT = re.compile(r"[A-Z](?<!\w.)[A-Z]{2,}(?:(?<!PMS)(?= §)|\.md\b)")
 
 NOT_TAGS = {
     "F2",  # a key
-    "B7", "DB1", "DC1", "I99", "L7", "L8", "TF7", "X2", "X3", "X9",  # the data of tests
+    "B7", "DB1", "DC1", "I99", "L7", "L8", "TF7", "X2", "X3", "X5", "X9",  # the data of tests
     "FD00", "FF15",  # IPv6 addresses
     "O1", "PS1", "Z0",  # parts of a compiler's flag, a prompt and a pattern
 }  # fmt: skip
