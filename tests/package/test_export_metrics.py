@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import os
 import re
 import shutil
@@ -10,6 +9,7 @@ import subprocess
 import sys
 import time
 from contextlib import suppress
+from weakref import WeakValueDictionary
 
 import pytest
 from prometheus_client import CollectorRegistry
@@ -73,6 +73,12 @@ class Scraped:
         return self.registry.get_sample_value(name)
 
 
+@pytest.fixture(autouse=True)
+def no_earlier_listeners(monkeypatch):
+    """A listener that failed in another test would count until it is garbage collected."""
+    monkeypatch.setattr("trex_paxos.listeners.listener._in_process", WeakValueDictionary())
+
+
 @pytest.fixture
 def cluster():
     with open_cluster_blocking() as made:
@@ -86,9 +92,8 @@ def test_a_stale_listener_shows_until_it_is_closed(cluster, monkeypatch):
     until(lambda: scraped("trex_ready") == 1)
     assert all(each.name.startswith("trex_") for each in scraped.registry.collect())
     cluster.stop(1)
-    # Each reading is much later, so a confirmation that was still on its way is old too.
-    later_ms = itertools.count(replica.clock_ms() + 2 * OLD_MS, 2 * OLD_MS)
-    monkeypatch.setattr(replica, "clock_ms", lambda: next(later_ms))
+    later_ms = replica.clock_ms() + 2 * OLD_MS
+    monkeypatch.setattr(replica, "clock_ms", lambda: later_ms)
     assert scraped("trex_ready") == 0 and scraped("trex_listener_age_seconds") > OLD_MS / 1000
     listener.close()
     assert (scraped("trex_ready"), scraped("trex_listener_age_seconds")) == (1, 0)
