@@ -1,6 +1,6 @@
 """The metrics of voters and listeners: names, help texts, and how each is computed.
 
-The tables in ``docs/monitoring.md`` are generated from these definitions.
+The tables in ``docs/monitoring.md`` and ``docs/add-ons/metrics.md`` are generated from this file.
 """
 
 from __future__ import annotations

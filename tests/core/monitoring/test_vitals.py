@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from tests.core.monitoring.metric_tables import tables
+from tests.core.monitoring.metric_tables import add_on_tables, tables
 from tests.core.monitoring.samples import LISTENER_A, NOW_S
 from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, RINGS, SERVICE, VOTER
 from trex_paxos.core.monitoring.vitals import (
@@ -245,7 +245,8 @@ def test_names_follow_the_conventions_of_prometheus():
         names = [metric.name for metric in metrics]
         assert len(set(names)) == len(names)
         assert all(m.name.endswith("_total") == (m.kind == "counter") for m in metrics)
-    assert all(metric.name in tables() for metric in (*VOTER, *SERVICE, *LISTENER, *RINGS, *ETCD))
+    listed = tables() + add_on_tables()
+    assert all(metric.name in listed for metric in (*VOTER, *SERVICE, *LISTENER, *RINGS, *ETCD))
 
 
 async def test_before_the_first_report_no_other_process_is_taken_for_the_node():

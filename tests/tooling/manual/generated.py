@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.core.monitoring.metric_tables import tables
+from tests.core.monitoring.metric_tables import add_on_tables, tables
 from tests.tooling.manual import agent_keys, cluster_keys, rules, sql_tables
 from tests.tooling.manual.command_pages import commands
 from tests.tooling.manual.reference import reference
@@ -12,6 +12,7 @@ from tests.tooling.manual.reference import reference
 DOCS = Path(__file__).parents[3] / "docs"
 PARTS = {
     "monitoring.md": tables,
+    "add-ons/metrics.md": add_on_tables,
     "configuration.md": cluster_keys.keys,
     "agent.md": agent_keys.keys,
     "sql.md": sql_tables.tables,
