@@ -144,7 +144,8 @@ def guide_queries(incident: datetime) -> Iterator[str]:
     def shifted(found: re.Match[str]) -> str:
         return f"{datetime.fromisoformat(found[0]) + shift}"
 
-    guide = (ROOT / "docs" / "guides" / "incident.md").read_text()
+    page = (ROOT / "docs" / "sql.md").read_text()
+    guide = page.partition("\n## Investigate an incident\n")[2].partition("\n## ")[0]
     for query in re.findall(r'^trex sql "([^"]+)"', guide, re.MULTILINE):
         yield re.sub(r"2027-01-03 \d\d:\d\d", shifted, query)
 

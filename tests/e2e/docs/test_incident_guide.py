@@ -1,4 +1,4 @@
-"""The guide "Investigate an incident", on an outage of real processes."""
+"""The commands and the program in docs/sql.md, on an outage of real processes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from trex_paxos import connect_blocking
 from trex_paxos.client import Rejected
 
 pytestmark = pytest.mark.full
-GUIDE = README.parent / "docs" / "guides" / "incident.md"
+GUIDE = README.parent / "docs" / "sql.md"
 PYTHON = shutil.which("python-with-dataframes")
 """A Python with DuckDB, pandas and polars, but without TRex. The full run provides it."""
 
@@ -122,7 +122,7 @@ def test_the_local_time_is_that_of_its_zone(outage):
 @pytest.mark.skipif(PYTHON is None, reason="python-with-dataframes is not installed")
 def test_the_copy_reaches_pandas_polars_and_parquet_without_trex(outage):
     outage.typed(blocks("sh", GUIDE)[-1])
-    (program,) = blocks("python", GUIDE)
+    (program,) = (each for each in blocks("python", GUIDE) if "import duckdb" in each)
     check = """
 import importlib.util, pandas, polars
 assert importlib.util.find_spec("trex_paxos") is None
