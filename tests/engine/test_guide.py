@@ -31,7 +31,7 @@ from trex_paxos.engine import (
     salvage,
 )
 
-GUIDE = ROOT / "docs" / "guides" / "engine.md"
+GUIDE = ROOT / "docs" / "engine.md"
 EXAMPLES = ROOT / "examples" / "engine"
 WALK = EXAMPLES / "README.md"
 

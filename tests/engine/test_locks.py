@@ -1,4 +1,4 @@
-"""The guide's lock table as three processes, through kills and deploys."""
+"""The example's lock table as three processes, through kills and deploys."""
 
 import os
 import secrets
@@ -11,7 +11,7 @@ from uuid import uuid4
 
 import pytest
 
-from tests.engine.test_guide import EXAMPLES, snippet
+from tests.engine.test_guide import EXAMPLES
 from tests.helpers.waiting import SOON_S
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.engine import FileStorage, format_storage
@@ -60,10 +60,6 @@ class Table:
     def ask(self, voter, line):
         self.type(voter, line)
         return self.answer(voter)
-
-
-def test_the_guide_has_the_example():
-    assert OLD.strip().endswith(snippet("class Locks"))
 
 
 @pytest.mark.e2e

@@ -22,7 +22,7 @@ from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child
 from trex_paxos.version import VERSION
 
-GUIDE = ROOT / "docs" / "guides" / "engine.md"
+GUIDE = ROOT / "docs" / "engine.md"
 
 
 def install_line():

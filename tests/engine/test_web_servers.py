@@ -17,7 +17,7 @@ import httpx
 import pytest
 
 from tests.core.engine.group import replayed
-from tests.engine.test_guide import GUIDE, snippet
+from tests.engine.test_guide import EXAMPLES, snippet
 from tests.helpers.readme import blocks
 from tests.helpers.waiting import SOON_S, until
 from trex_paxos.admin.ports import PortBlock
@@ -27,7 +27,7 @@ from trex_paxos.engine import FileStorage, file_format, format_storage
 
 pytestmark = pytest.mark.e2e
 
-PAGE = GUIDE.with_name("engine-web.md")
+PAGE = EXAMPLES / "web-servers.md"
 COMMANDS = {line.split()[0]: line for line in blocks("sh", PAGE)[-1].splitlines()}
 UWSGI = shutil.which("uwsgi")
 FILES = {"disk.py": "def open_storage", "wsgi.py": "start_response", "asgi.py": "FastAPI"}
