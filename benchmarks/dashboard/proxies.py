@@ -2,7 +2,7 @@
 
     python -m benchmarks.dashboard.proxies [--only nginx|haproxy]
 
-The processes are those of docs/guides/proxy.md, with three voters, five servers, and no retries.
+The processes are those of docs/proxies.md, with three voters, five servers, and no retries.
 Each request has a new connection. Each server is restarted, then each is killed, and then 300
 members join at once. The proxies must be on the PATH.
 """

@@ -47,7 +47,8 @@ class Site:
 
     def __init__(self, router: Router, checkout: Path) -> None:
         self.router = router
-        guide = (checkout / "docs/guides/proxy.md").read_text()
+        page = checkout / "docs/proxies.md"  # up to 0.14.0, it was among the guides
+        guide = (page if page.exists() else checkout / "docs/guides/proxy.md").read_text()
         settings = re.findall(r" (--check-(?:interval|timeout|failures)) (\w+)", guide)
         self.guides_settings = ["=".join(setting) for setting in settings]
         self._count = 0

@@ -24,10 +24,12 @@ from tests.helpers.waiting import SOON_S, until
 from trex_paxos.dashboard.local import Child
 from trex_paxos.testing import open_cluster_blocking
 
-FILE, AT_LINK, CONSUL, AT_BRIDGE = blocks("toml", PAGE)
+AGENT_PAGE = ROOT / "docs" / "agent.md"
+_, FILE, CONSUL, _ = blocks("toml", AGENT_PAGE)
+AT_LINK, AT_BRIDGE = blocks("toml", PAGE)
 LINK_UNIT, DNSMASQ, DNSMASQ_AT_BRIDGES = blocks("ini", PAGE)
 (UNBOUND,) = blocks("yaml", PAGE)
-DIG, CURL = blocks("sh", PAGE)
+_, _, DIG, CURL = blocks("sh", AGENT_PAGE)
 BRIDGE = "172.17.0.1"
 CONTAINERS = {"docker0": "172.17.0", "br-0a1b2c": "172.18.0", "br-3d4e5f": "192.168.16"}
 """The bridges of `docker run` and of two networks of Compose. Each has a container of its name."""

@@ -1,4 +1,4 @@
-"""The programs of the guide to DNS, with its own files. A benchmark uses them too."""
+"""The programs of the DNS recipes, with their own files. A benchmark uses them too."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from socketserver import TCPServer
 from tests.helpers.readme import README, blocks
 from trex_paxos.dashboard.local import Child
 
-PAGE = README.parent / "docs" / "guides" / "dns.md"
+PAGE = README.parent / "deploy" / "dns.md"
 NGINX = """
 daemon off; master_process off; pid nginx.pid; error_log stderr;
 events {}

@@ -28,8 +28,8 @@ from tests.helpers.waiting import until
 from tests.voters.archive.scenes import free_port
 from trex_paxos.dashboard.local import Child
 
-GUIDE = README.parent / "docs" / "guides" / "fleet.md"
-VAULT_GUIDE = GUIDE.with_name("vault.md")
+GUIDE = README.parent / "deploy" / "fleet.md"
+VAULT_GUIDE = README.parent / "examples" / "vault" / "README.md"
 *STEPS, DEPLOY, WRITES = blocks("sh", GUIDE)
 _BLOCKS = blocks("sh", VAULT_GUIDE)
 AUTHORITY, BIND, TRUST, SECOND_RULE, IMAGE, BOOT = _BLOCKS[:6]

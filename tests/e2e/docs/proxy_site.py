@@ -18,8 +18,8 @@ from tests.helpers.waiting import SOON_S, until
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster
 
-PAGE = README.parent / "docs" / "guides" / "proxy.md"
-RING, SERVER, NGINX_COMMANDS, HAPROXY_COMMANDS, TRAEFIK_COMMANDS, *_, SETTINGS_COMMANDS, _ = (
+PAGE = README.parent / "docs" / "proxies.md"
+RING, SERVER, NGINX_COMMANDS, HAPROXY_COMMANDS, TRAEFIK_COMMANDS, SETTINGS_COMMANDS, _ = (
     block.replace("\\\n", "").splitlines() for block in blocks("sh", PAGE)
 )
 NGINX_TEMPLATE, HAPROXY_TEMPLATE, TRAEFIK_TEMPLATE, SETTINGS_TEMPLATE = (

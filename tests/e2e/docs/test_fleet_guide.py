@@ -21,7 +21,6 @@ from tests.e2e.docs.fleet_site import (
     DNS_FILE,
     DRAIN,
     FIND_LEASES,
-    GUIDE,
     IMAGE,
     LIFE_S,
     MEMBER,
@@ -110,7 +109,8 @@ def test_a_machine_with_the_shared_folder_is_deployed_and_reloaded(tmp_path):
 
 
 def test_the_guide_to_dns_has_the_same_file():
-    assert tomllib.loads(DNS_FILE) == tomllib.loads(blocks("toml", GUIDE.with_name("dns.md"))[0])
+    shown = blocks("toml", README.parent / "docs" / "agent.md")[1]
+    assert tomllib.loads(DNS_FILE) == tomllib.loads(shown)
 
 
 def test_the_file_for_a_service_of_consul_has_no_fault(tmp_path, monkeypatch):

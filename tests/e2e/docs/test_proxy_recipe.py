@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.docs.manual import BIN
-from tests.e2e.docs.proxy_site import PAGE, RELOADED, RING, SERVER, open_site
+from tests.e2e.docs.proxy_site import RELOADED, RING, SERVER, open_site
 from tests.helpers.readme import README, blocks, run_block
 from tests.helpers.waiting import SOON_S, until
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.e2e
 
 DEPLOY = README.parent / "deploy"
 UNIT = (DEPLOY / "trex-proxy-agent.service").read_text()
-*_, NGINX, HAPROXY, START, CHANGE, _, _ = blocks("sh", PAGE)
+_, NGINX, HAPROXY, START, CHANGE = blocks("sh", DEPLOY / "proxy.md")
 BLOCKS = {"nginx": NGINX, "haproxy": HAPROXY}
 STARTS = {
     "nginx": "nginx -p . -c nginx.conf -g 'daemon off;' &",
