@@ -1,4 +1,4 @@
-"""What docs/production.md says, and its files in ``deploy/``.
+"""Docker Compose as deploy/compose.md runs it, and the hourly backups of ``deploy/backup``.
 
 There is no container engine. Each container is a process with the command, environment, user and
 volumes of its file, on a read-only root and in a network namespace of its own.
@@ -24,7 +24,7 @@ import pytest
 import yaml
 
 from tests.deploy import test_deploy
-from tests.e2e.operations.pods import KUBECTL, finished, give_to_group, project
+from tests.e2e.operations.pods import GUIDE, KUBECTL, finished, give_to_group, project
 from tests.helpers import waiting
 from tests.helpers.company import certificate
 from tests.helpers.network import own_network
@@ -37,7 +37,7 @@ from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.version import VERSION
 
 ROOT = README.parent
-PAGE = ROOT / "docs" / "production.md"
+PAGE = ROOT / "deploy" / "compose.md"
 COMPOSE, BACKUP = ROOT / "deploy" / "compose.yaml", ROOT / "deploy" / "backup"
 SERVICES = yaml.safe_load(COMPOSE.read_text())["services"]
 CLAIM, CRONJOB = yaml.safe_load_all((BACKUP / "cronjob.yaml").read_text())
@@ -55,8 +55,8 @@ exec trex-listener run --name web --dir web --http 127.0.0.1:8270 \\
 """
 
 
-def block(language: str, word: str) -> str:
-    (found,) = (each for each in blocks(language, PAGE) if word in each)
+def block(language: str, word: str, page: Path = PAGE) -> str:
+    (found,) = (each for each in blocks(language, page) if word in each)
     return found
 
 
@@ -293,7 +293,7 @@ class Project:
         """The same of the CronJob."""
         (self.place / "deploy").symlink_to(ROOT / "deploy")
         earlier = "kubectl -n trex create configmap trex-cluster --from-file=k8s/cluster.toml"
-        secret, script, _ = block("text", "kubectl").splitlines()
+        secret, script, _ = block("text", "cronjob.yaml", GUIDE).splitlines()
         # A Secret and a ConfigMap may have the same name.
         apart = "mv objects secret"
         run_block(f"{KUBECTL}\n{secret}\n{apart}\n{script}\n{earlier}", self.place)
@@ -326,7 +326,7 @@ def compose(tmp_path):
     needs("curl")
     if reason := why_not():
         pytest.skip(reason)
-    issue = re.findall(r"`(trex cert issue [^`]*)`", PAGE.read_text())[0]
+    (issue,) = re.findall(r"`(trex cert issue [^`]* backup)`", GUIDE.read_text())
     app = "trex cert issue --config cluster/cluster.toml --role writer app"
     owner = f"chown -R {USER}:{USER} cluster"
     script = "\n".join([block("sh", "trex init"), "ln -s cluster k8s", issue, app, owner])

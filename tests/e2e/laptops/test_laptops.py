@@ -1,4 +1,4 @@
-"""What docs/laptops.md says of macOS and Windows. The folders beside this file imitate them."""
+"""What docs/install.md says of macOS and Windows. The folders beside this file imitate them."""
 
 from __future__ import annotations
 

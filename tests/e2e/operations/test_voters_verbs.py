@@ -1,4 +1,4 @@
-"""Changing the voters with the commands of docs/changing-voters.md, as an operator types them."""
+"""Changing the voters with the commands of docs/operations.md, as an operator types them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cluster that is upgraded and taken back by the steps of docs/upgrading.md.
+"""A cluster that is upgraded and taken back by the steps of docs/operations.md.
 
 Clients write all the time. Two listeners are never upgraded: one in an application, one with a
 store.

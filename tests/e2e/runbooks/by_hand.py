@@ -14,7 +14,7 @@ _CREATING = section("recovery.md", "Create a new cluster by hand")
 INIT, _FORMAT = blocks_in(_CREATING)
 (TEST_COPY,) = (each for each in quoted_in(_CREATING) if each.startswith("trex init copy"))
 
-_CHANGING = section("changing-voters.md", "Change the voters by hand")
+_CHANGING = section("operations.md", "Change the voters by hand")
 REPLACE, _ADD = blocks_in(_CHANGING)
 (ISSUE,) = (each for each in quoted_in(_CHANGING) if each.endswith("voter-4"))
 (REMOVE,) = (each for each in quoted_in(_CHANGING) if each.startswith("trex voters remove"))

@@ -1,4 +1,4 @@
-"""The steps of docs/upgrading.md from the last release, and the way back, with the dashboard open.
+"""The steps of docs/operations.md from the last release, and the way back, with the dashboard open.
 The cluster has a listener, three nodes of a store, and a worker."""
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ async def on_the_older_release(folder):
 
 async def restart_nodes(operator):
     """Run the manual's script. Its `restart` waits until the node serves again."""
-    (script,) = blocks_in(section("operations.md", "Restarting the nodes of a store"))
+    (script,) = blocks_in(section("operations.md", "Restart the nodes of a store"))
     for name in NODES:
         served = operator.shell.log.count(f"{name} serves on")
         again = f"kill ${name}; wait ${name} || true; {operator.jobs[name]} >&2 & {name}=$!"
@@ -67,8 +67,8 @@ async def upgrade(operator):
 
 
 async def test_a_cluster_is_upgraded_and_taken_back(tmp_path):
-    before = quoted_in(section("upgrading.md", "Steps"))[0]
-    after = quoted_in(section("upgrading.md", "Downgrade"))[-1]
+    before = quoted_in(section("operations.md", "Steps"))[0]
+    after = quoted_in(section("operations.md", "Downgrade"))[-1]
     async with on_the_older_release(tmp_path) as (operator, install_old):
         await operator.type(before)
         await upgrade(operator)

@@ -37,6 +37,7 @@ from tests.helpers.readme import blocks
 from trex_paxos.client.locks import TTL_MS
 from trex_paxos.node.gateway import START_S
 
+PAGE = ROOT / "deploy" / "store" / "README.md"
 OBJECTS = documents(ROOT / "deploy" / "store" / "statefulset.yaml")
 (POLICY,) = documents(ROOT / "deploy" / "store" / "networkpolicy.yaml")
 HEADLESS, SERVICE, BUDGET, STATEFUL_SET = (each["spec"] for each in OBJECTS)
@@ -224,7 +225,7 @@ class StoreCluster(Cluster):
 
 def lines_of(word):
     """The commands in the page's block that has ``word``."""
-    (block,) = (each for each in blocks("sh", GUIDE) if word in each)
+    (block,) = (each for each in blocks("sh", PAGE) if word in each)
     return block.replace("\\\n", "").splitlines()
 
 

@@ -211,7 +211,7 @@ def test_a_return_without_a_source_waits_until_the_loss_is_accepted(portal, stor
 
 
 def test_the_script_of_a_rolling_restart_waits_for_each_node(portal, stores):
-    page = (DOCS / "operations.md").read_text().partition("## Restarting the nodes of a store")[2]
+    page = (DOCS / "operations.md").read_text().partition("## Restart the nodes of a store")[2]
     script = 'restart() { echo "restart $1"; read -r _; }\n' + page.split("```")[1][len("sh") :]
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
