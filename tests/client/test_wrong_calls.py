@@ -17,7 +17,7 @@ from enum import Enum
 import anyio
 import pytest
 
-from tests.helpers.readme import README, blocks
+from tests.helpers.readme import API, blocks
 from trex_paxos import connect, connect_blocking, open_voter
 from trex_paxos.client.driver.connection_state import clock_s
 from trex_paxos.runtime.aio.loop_thread import LoopThread
@@ -316,7 +316,8 @@ def test_the_lease_of_a_claim_fences_a_transaction(client, kind, name):
 
 async def test_the_guides_transaction_stops_a_leader_that_was_replaced(cluster):
     guide = {}
-    exec(blocks("py", README.parent / "docs" / "guides" / "coordination.md")[0], guide)
+    (publish,) = (each for each in blocks("py", API) if "def publish(" in each)
+    exec(publish, guide)
     async with connect(cluster.config_path, cluster.credentials(), deadline_s=SOON_S) as client:
         with suppress(Fenced):
             async with client.election("scheduler") as old:

@@ -9,9 +9,10 @@ import subprocess
 from pathlib import Path
 
 README = Path(__file__).parents[2] / "README.md"
-API = README.parent / "docs" / "api.md"
-LAPTOPS = README.parent / "docs" / "laptops.md"
-ACCOUNTS = README.parent / "examples" / "accounts.py"  # the service of laptops.md
+API = README.parent / "docs" / "keys.md"
+LISTENERS = README.parent / "docs" / "listeners.md"
+LAPTOPS = README.parent / "docs" / "install.md"
+ACCOUNTS = README.parent / "examples" / "accounts.py"  # the service of install.md
 
 
 def blocks(language: str, document: Path = README) -> list[str]:

@@ -1,4 +1,4 @@
-"""Everything that the README, the docs and the examples import is listed as public in api.md."""
+"""Everything that the README, the docs and the examples import is listed as public in keys.md."""
 
 from __future__ import annotations
 
@@ -87,4 +87,4 @@ def test_only_public_names_are_imported_or_mentioned(path):
     used = set(re.findall(r"\btrex_paxos(?:\.\w+)+", text))
     for program in [text] if path in PROGRAMS else blocks("python", path):
         used |= imported(program)
-    assert used - listed() == set(), "list them in docs/api.md, or use public names"
+    assert used - listed() == set(), "list them in docs/keys.md, or use public names"

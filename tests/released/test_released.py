@@ -72,7 +72,7 @@ def test_the_last_release_has_the_keys_of_each_command():
 
 
 def test_the_survey_has_each_public_package():
-    page = (ROOT / "docs" / "api.md").read_text()
+    page = (ROOT / "docs" / "keys.md").read_text()
     public = re.findall(r"^\| `([\w.]+)` \| all in `__all__` \|$", page, re.MULTILINE)
     assert set(public) == {each for each in PACKAGES if each.startswith("trex_paxos")}
 

@@ -107,8 +107,11 @@ def test_the_fixtures_and_the_marker(tmp_path):
     assert "6 passed" in run_pytest(tmp_path)
 
 
-@pytest.mark.parametrize("page", ["testing.md", "add-ons/testing-services.md"])
+@pytest.mark.parametrize("page", ["keys.md", "add-ons/testing-services.md"])
 def test_the_examples_of_the_page_pass(tmp_path, page):
-    text = "\n\n".join(blocks("python", README.parent / "docs" / page))
+    programs = blocks("python", README.parent / "docs" / page)
+    if page == "keys.md":  # test_readme.py runs its other programs
+        programs = [each for each in programs if "def test_" in each]
+    text = "\n\n".join(programs)
     (tmp_path / "test_page.py").write_text(text)
     assert f"{text.count('def test_')} passed" in run_pytest(tmp_path)

@@ -19,7 +19,7 @@ pytestmark = [
     pytest.mark.skipif(not shutil.which("jq"), reason="jq is not installed"),
 ]
 
-BLOCKS = blocks("sh", README.parent / "docs" / "scripts.md")
+BLOCKS = blocks("sh", README.parent / "examples" / "deleted_keys" / "README.md")
 FIND, FROM_HISTORY, FROM_BACKUP, PLAN, WRITE = (
     next(each for each in BLOCKS if word in each)
     for word in ("sql()", "FROM diff", "$BACKUP", "now.json", "trex txn -")

@@ -20,7 +20,7 @@ from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.metadata.members.marks import marks_of
 from trex_paxos.listeners import BlockingListener
 
-PAGE = README.parent / "docs" / "guides" / "follow-the-ring.md"
+PAGE = README.parent / "examples" / "follow_ring" / "README.md"
 APP = README.parent / "examples" / "follow_ring" / "app.py"
 CLUSTER, MACHINES, REQUESTS, GUNICORN, OTHER_SERVER = blocks("sh", PAGE)
 COMMANDS = dict(enumerate([*MACHINES.splitlines(), GUNICORN, OTHER_SERVER], start=1))
@@ -281,10 +281,6 @@ ROWS = {
     "the voters go away": voters_go_away_and_a_machine_starts,
     "a machine starts without voters": voters_go_away_and_a_machine_starts,
 }
-
-
-def test_the_page_prints_the_example():
-    assert blocks("python", PAGE) == [APP.read_text().rstrip()]
 
 
 def test_each_row_of_the_table_has_a_step():

@@ -17,14 +17,13 @@ from trex_paxos import connect_blocking
 from trex_paxos.dashboard.local import Child
 
 ROOT = README.parent
-COORDINATION = ROOT / "docs" / "guides" / "coordination.md"
+COORDINATION = ROOT / "examples" / "coordination.md"
 RING = ROOT / "docs" / "add-ons" / "store.md"
 SERVICE = RING.with_name("replicating-services.md")
 SHARDS = RING.with_name("shards.md")
 PROGRAMS = {
     SHARDS: "examples/sharded_accounts.py",
     SERVICE: "examples/accounts.py",
-    COORDINATION: "examples/coordination.py",
     RING: "examples/ring_store.py",
 }
 PATH = f"{Path(sys.executable).parent}:/usr/bin:/bin"

@@ -15,7 +15,7 @@ pytestmark = [
     pytest.mark.skipif(not shutil.which("jq"), reason="jq is not installed"),
 ]
 
-(BLOCK,) = (each for each in blocks("sh", README.parent / "docs/scripts.md") if "colour=" in each)
+(BLOCK,) = (each for each in blocks("sh", README.parent / "docs/keys.md") if "colour=" in each)
 
 
 def colour(**variables):

@@ -10,7 +10,7 @@ from tests.helpers.waiting import SOON_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.full]
 
-*_, CREATE, SCRIPT = blocks("sh", README.parent / "docs" / "scripts.md")
+*_, CREATE, SCRIPT = blocks("sh", README.parent / "docs" / "keys.md")
 
 
 @pytest.mark.usefixtures("trex_client")

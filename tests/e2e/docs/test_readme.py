@@ -1,4 +1,4 @@
-"""The code blocks of the README, and of api.md, ring.md and laptops.md, work as described.
+"""The code blocks of the README, keys.md, listeners.md and install.md work as described.
 
 The two set-up commands: see tests/tooling/test_house.py, and `.ci/run`, which runs them.
 `just test-readme` runs the whole README in a fresh clone.
@@ -26,6 +26,7 @@ from tests.helpers.readme import (
     ACCOUNTS,
     API,
     LAPTOPS,
+    LISTENERS,
     README,
     blocks,
     run_block,
@@ -38,7 +39,9 @@ from trex_paxos.voters.server.admin.feature_levels import NEW_TOKENS
 VENV = Path(sys.executable).parent.parent
 ROOT = Path(__file__).parents[3]
 RING = API.parent / "ring.md"
-PROGRAMS = [*blocks("python", API), *blocks("python", RING)]
+# test_subscriber.py runs the first program of listeners.md, which does not end.
+PROGRAMS = [*blocks("python", API), *blocks("python", LISTENERS)[1:], *blocks("python", RING)]
+PROGRAMS = [each for each in PROGRAMS if "def test_" not in each]  # see testing/test_plugin.py
 
 
 def test_no_block_is_left_out():
@@ -101,7 +104,7 @@ def percent_of_three_servers(tokens):
 
 def test_the_first_rings_are_even_and_the_shares_are_as_shown():
     assert percent_of_three_servers(NEW_TOKENS) == pytest.approx([33] * 3, abs=3)
-    for tokens in (8, 64, 384):
+    for tokens in (1, 8, 64, 128, 384):
         shares = ", ".join(map(str, percent_of_three_servers(tokens)))
         assert f"| {tokens} | {shares} % |" in RING.read_text()
 

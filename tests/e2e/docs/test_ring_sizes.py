@@ -10,7 +10,7 @@ from trex_paxos.core.metadata.rings.specs import NAMED_SETTINGS
 
 DOCS = Path(__file__).parents[3] / "docs"
 FLEET = 5_000
-PAGES = ["agent.md", "coming-from.md", "kubernetes.md", "guides/fleet.md", "guides/proxy.md"]
+PAGES = ["agent.md", "coming-from.md", "kubernetes.md", "../deploy/fleet.md", "proxies.md"]
 
 
 @pytest.mark.parametrize("page", PAGES)
@@ -26,5 +26,5 @@ def test_the_table_of_tokens_fits_the_limit():
     rows = re.findall(
         r"^\| (\d+).*\| ([\d,]+) members of weight 1", (DOCS / "ring.md").read_text(), re.MULTILINE
     )
-    assert [int(tokens) for tokens, _ in rows] == [64, NAMED_SETTINGS.tokens_per_weight]
+    assert [int(tokens) for tokens, _ in rows] == [64, 128, NAMED_SETTINGS.tokens_per_weight]
     assert all(members == f"{TOKENS_MAX // int(tokens):,}" for tokens, members in rows)

@@ -1,6 +1,6 @@
 """The reference of the Python API, made from the public names and their docstrings.
 
-The table "What is public" in docs/api.md says which names these are. The source is read, because
+The table "What is public" in docs/keys.md says which names these are. The source is read, because
 the docstring of a variable or a field does not exist at run time.
 """
 
@@ -213,9 +213,12 @@ def undocumented() -> list[str]:
 def undescribed() -> list[str]:
     """Our types that a described function or property returns, and that have no heading."""
     shown = [*titles(), *(each for entry in titles() for each in _shown(entry))]
+    parts = {
+        definition(module, name) for module in PARTS_OF_TRANSACTIONS for name in public()[module]
+    }
     missing = set()
     for function in shown:
-        if function.module in PARTS_OF_TRANSACTIONS:
+        if function in parts:
             continue
         if isinstance(function.node, Function) and function.node.returns:
             for name in re.findall(r"\b[A-Z]\w+", ast.unparse(function.node.returns)):
