@@ -1,4 +1,4 @@
-# Three voters and a listener on one machine. docs/production.md describes how to start them.
+# Three voters and a listener on one machine. deploy/compose.md describes how to start them.
 # The data is in the directory `cluster` beside this file. Voters and the listener see only their own
 # keys. Journals are never formatted automatically, so a voter that has lost its journal does not start.
 name: trex

@@ -1,6 +1,6 @@
 """The voters, the hosts of the followers and of the operator, and the firewalls between them.
 
-The advice in docs/deployment.md rests on these single runs on one machine with two cores. They show
+The advice in docs/install.md rests on these single runs on one machine with two cores. They show
 the busiest voter's bandwidth and the slowest listener's delay.
 
     stream      listeners         voters  writes/s  MB/s  delay  delay after a burst

@@ -1,4 +1,4 @@
-# A backup every hour, for the cluster of deploy/kubernetes. docs/production.md describes how to install it.
+# A backup every hour, for the cluster of deploy/kubernetes. docs/kubernetes.md describes how to install it.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

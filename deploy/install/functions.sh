@@ -102,7 +102,7 @@ back_all() {
   _on_each_voter back_on && back_on "$APP" "trex-listener@$APP" && trex upgrade
 }
 
-# The commands of docs/changing-voters.md and docs/recovery.md. Each one explains itself with --help.
+# The commands of docs/operations.md and docs/recovery.md. Each one explains itself with --help.
 replace_voter() { _repair replace_voter "$@"; }
 add_voters() { _repair add_voters "$@"; }
 remove_voters() { _repair remove_voters "$@"; }

@@ -488,7 +488,7 @@ groups:
         annotations:
           summary: Workers of group {{ $labels.group }} keep dying
           description: One is probably in a crash loop. `trex doctor` names the last that has died.
-  # Backups do not run in a voter or listener, so these metrics are of other exporters: see docs/production.md.
+  # Backups do not run in a voter or listener, so these metrics are of other exporters: see docs/install.md.
   - name: trex-backups
     rules:
       - alert: TrexBackupFails

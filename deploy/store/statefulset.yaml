@@ -1,4 +1,4 @@
-# The store of docs/add-ons/store.md, for the cluster of deploy/kubernetes. docs/kubernetes.md describes
+# The store of docs/add-ons/store.md, for the cluster of deploy/kubernetes. README.md describes
 # how to install, update and scale it.
 apiVersion: v1
 kind: Service

@@ -65,7 +65,7 @@ def finish_change(machines: Machines, era: Era, killed: int) -> None:
 
     A leader shows a change in its status before its own journal has it as fixed. So ``killed`` may
     not know the added voters, and all that it knows may be removed before it has started. Then it
-    finds the cluster only through a new cluster file (docs/changing-voters.md).
+    finds the cluster only through a new cluster file (docs/operations.md).
     """
     before, now = set(machines.voter_ids), set(era.voters)
     for voter in before - now:

@@ -41,7 +41,7 @@ ONLY_SNAPSHOTS_EQUAL: Final = (
     "This voter had diverged from another, and the divergence was cleared only because their "
     "snapshots are equal. If `snapshot` omits a field, they still differ, and a restart erases the "
     "field. Before you restart, run check_machine, and read 'Repair voters that differ' in "
-    "docs/guides/engine.md"
+    "docs/engine.md"
 )
 
 

@@ -267,7 +267,7 @@ VOTER: Final = (
     Metric(
         "trex_agent_problem",
         "gauge",
-        "Number of an agent's configuration tables that have a [problem](agent.md#status), for up "
+        "Number of an agent's configuration tables that have a [problem](agent.md#troubleshoot-an-agent), for up "
         "to 16 agents per problem",
         lambda v, _: {
             (name, each.fault, ", ".join(problem.tables)): problem.total
@@ -279,7 +279,7 @@ VOTER: Final = (
     Metric(
         "trex_agent_silent",
         "gauge",
-        "1 for an agent or renderer that has [stopped reporting](agent.md#status) although it "
+        "1 for an agent or renderer that has [stopped reporting](agent.md#troubleshoot-an-agent) although it "
         "should report, for up to 16 of them",
         lambda v, _: {
             name: 1

@@ -219,7 +219,7 @@ def explain_damage(error: JournalError, voter: int, paths: VoterPaths) -> str:
             return (
                 f"{text.removesuffix(KEEP)}This voter is running, and may not start again if you "
                 f"stop it. Run `trex snapshot --voter {voter}`, and verify again. If this error "
-                "remains, replace the voter: see docs/changing-voters.md"
+                "remains, replace the voter: see docs/operations.md"
             )
         except OSError:
             pass  # it is unknown whether the voter is running

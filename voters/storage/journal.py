@@ -136,7 +136,7 @@ def _lock(disk: Disk, directory: Path, *, file: bool = False) -> int:
             directory,
             "another process uses this journal, and a voter runs in only one process. Stop that "
             "voter first. On a network file system it may run on another machine. If each worker "
-            "of a web server opens the voter, see docs/api.md",
+            "of a web server opens the voter, see docs/keys.md",
         ) from error
     except (FileNotFoundError, NotADirectoryError) as error:
         raise JournalError(

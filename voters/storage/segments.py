@@ -107,7 +107,7 @@ _SAME_BYTES: Final = 20  # magic, version, channel and cluster id: the same in a
 _ALL_ONES: Final = 0xFFFFFFFF
 REPLACE: Final = (
     "move the voter's directory aside (and its journal_directory, if it has one), and then follow "
-    "docs/changing-voters.md"
+    "docs/operations.md"
 )
 KEEP: Final = (
     "Do not repair, delete or format these files. Leave this voter stopped: the cluster works "
@@ -553,7 +553,7 @@ def survey(
             "there is no journal here. If this voter is new, format it: "
             f"`trex-voter format --id {voter}`. If it ran before, do not format it, because its "
             "promises are lost with the journal: put the old disk back. Only if that disk is lost "
-            "or corrupt, format and replace the voter as docs/changing-voters.md describes",
+            "or corrupt, format and replace the voter as docs/operations.md describes",
         ) from FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(directory))
     found: list[Segment] = []
     cut: Cut | None = None

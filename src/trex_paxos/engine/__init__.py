@@ -1,4 +1,4 @@
-"""Paxos as a library, with your own storage and network. docs/guides/engine.md is the guide.
+"""Paxos as a library, with your own storage and network. docs/engine.md is the guide.
 
 :class:`Engine` is one voter without I/O, which your program drives. :func:`open_engine` drives one
 in an event loop, and :func:`open_engine_blocking` in a thread. They take an :class:`EngineStorage`

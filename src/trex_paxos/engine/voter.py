@@ -67,7 +67,7 @@ _INTERRUPTED: Final = (
 )
 _DIVERGED: Final = (
     "The voters have given different results. Follow 'Repair voters that differ' in the engine's "
-    "guide, docs/guides/engine.md. Replacing a storage in any other way may copy a wrong state"
+    "guide, docs/engine.md. Replacing a storage in any other way may copy a wrong state"
 )
 
 _in_use: Final[dict[int, object]] = {}

@@ -1,4 +1,4 @@
-"""Helpers for testing programs that use TRex. See docs/testing.md.
+"""Helpers for testing programs that use TRex. See docs/keys.md.
 
 :func:`open_cluster` and :func:`open_cluster_blocking` run a cluster inside the test's process, and
 ``plugin`` provides such a cluster as a pytest fixture. :func:`open_shards` runs the groups of a

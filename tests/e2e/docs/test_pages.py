@@ -80,7 +80,8 @@ def test_every_picture_is_on_a_page():
 
 
 def test_the_index_lists_every_page():
-    listed = {file for file, _ in links(INDEX)}
+    indexes = INDEX, *ROOT.glob("docs/*/README.md")
+    listed = {file for index in indexes for file, _ in links(index)}
     missing = [page.name for page in MANUAL if page != INDEX and page.resolve() not in listed]
     assert missing == [], "list them in docs/README.md"
 

@@ -178,7 +178,7 @@ PAST = {
 
 RINGS = {
     "rings": Table(
-        "lists the settings of each [ring](ring.md#named-rings), including `default`.",
+        "lists the settings of each [ring](ring.md#create-a-ring), including `default`.",
         "name prefix replication_factor spread tokens_per_weight",
     ),
     "ring_members": Table("lists each ring's members.", "ring", like="members"),

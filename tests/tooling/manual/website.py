@@ -108,15 +108,22 @@ def with_links_to_pages(text: str, folder: Path) -> tuple[str, list[Path]]:
     return CODE_OR_LINK.sub(change, text), linked
 
 
+def entries(root: Path, text: str, folder: Path) -> list[dict[str, str]]:
+    """The pages that ``text`` links to. A part of the manual with its own index adds its pages."""
+    found = []
+    for title, target in re.findall(r"\[([^]]+)\]\(([^)#]+\.md)\)", text):
+        page = Path(os.path.normpath(folder / target))
+        found.append({title[0].upper() + title[1:]: str(page)})
+        if page.name == INDEX.name and page.parent.parent == INDEX.parent:
+            found += entries(root, (root / page).read_text(), page.parent)
+    return found
+
+
 def navigation(root: Path) -> list[dict[str, object]]:
     """The sections of the index, each with the pages that it links to."""
     sections: list[dict[str, object]] = [{"Contents": str(INDEX)}]
     for section in (root / INDEX).read_text().split("\n## ")[1:]:
-        entries = [
-            {title[0].upper() + title[1:]: os.path.normpath(INDEX.parent / target)}
-            for title, target in re.findall(r"\[([^]]+)\]\(([^)#]+\.md)\)", section)
-        ]
-        sections.append({section.splitlines()[0]: entries})
+        sections.append({section.splitlines()[0]: entries(root, section, INDEX.parent)})
     return sections
 
 

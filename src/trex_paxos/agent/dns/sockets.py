@@ -25,7 +25,7 @@ _ADVICE: Final[dict[int | None, str]] = {
     errno.EADDRINUSE: "Stop the program that is using this port, or choose another port",
     errno.EACCES: "The agent is not allowed to use a port below 1024. Listen on port 8600, and "
     "let a forwarder such as dnsmasq or systemd-resolved serve port 53: see "
-    "docs/guides/dns.md",
+    "deploy/dns.md",
 }
 
 

@@ -44,7 +44,7 @@ def txn(
     """Change several keys and members in one atomic transaction, with optional conditions.
 
     FILE is JSON, or the same in TOML: {"compare": [{"config": "a", "slot": 12}], "then": [{"put":
-    {"key": "a", "value": "1"}}], "else": [{"get": {"key": "a"}}]}. See docs/scripts.md.
+    {"key": "a", "value": "1"}}], "else": [{"get": {"key": "a"}}]}. See docs/keys.md.
 
     Exit code 0: the comparison held; 1: it did not, and `else` was run; 2: nothing was
     changed, because the transaction was refused or a file cannot be used.

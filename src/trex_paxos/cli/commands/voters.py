@@ -102,7 +102,7 @@ def add(
         typer.Argument(metavar="HOST:PORT...", help="Host and client_port of each new voter."),
     ],
 ) -> None:
-    """Add new voters, which must already be running: see docs/changing-voters.md.
+    """Add new voters, which must already be running: see docs/operations.md.
 
     The command waits until each new voter has copied the log. If the command is interrupted before
     that, nothing has changed. It is safe to run it again at any time.

@@ -185,7 +185,7 @@ def _seen_causes(view: Heard, voter: VoterView) -> Iterator[Cause]:
             "old disk",
             "runs with an old boot number: its disk was restored from an older copy",
             "It must not vote. Stop it, and put its newest journal back. If that is lost, delete "
-            "the copy and replace the voter: docs/changing-voters.md.",
+            "the copy and replace the voter: docs/operations.md.",
         )
     recent = _boots(view, voter)
     if recent >= BOOTS_OFTEN:

@@ -690,7 +690,7 @@ _CUT_OFF: Final = (
 
 FULL_LINK_ADVICE: Final = (
     "If the link is full, use multicast or a faster link, or run `trex-shape-link` so that "
-    "listeners cannot delay commits (see docs/deployment.md)."
+    "listeners cannot delay commits (see docs/install.md)."
 )
 MAJORITY_LOST: Final = "If the disks of a majority are lost for good, follow docs/recovery.md."
 NO_MAJORITY: Final = (

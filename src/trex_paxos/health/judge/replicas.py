@@ -126,7 +126,7 @@ def unsupported_versions(evidence: Evidence) -> Iterator[Finding]:
         for subject, version in sorted(reported)
         if version and fmt.version_order(version) < oldest
     ]:
-        advice = f"Upgrade these processes to {OLDEST_PEER}: see docs/upgrading.md."
+        advice = f"Upgrade these processes to {OLDEST_PEER}: see docs/operations.md."
         yield Finding(
             "versions", "warn", "cluster",
             f"older than {OLDEST_PEER}, and not supported beside this version: {first_of(old)}",

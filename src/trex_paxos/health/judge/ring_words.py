@@ -31,7 +31,7 @@ from trex_paxos.health.finding import Finding, Level, subject_of
 from trex_paxos.health.fmt import age, one_line, plural
 
 CHECK: Final = "rings"
-STAMPS_PAGE: Final = "docs/versions.md#a-store-of-030"
+STAMPS_PAGE: Final = "docs/add-ons/older-versions.md#a-store-of-030"
 LONG_MS: Final = 600_000
 """The doctor warns of a planned change of a ring that has not taken a step for this long."""
 

@@ -12,7 +12,7 @@ from trex_paxos.health.finding import Finding
 def how_to_record_key(voter: int, address: str, *, is_alone: bool) -> str:
     """The steps that put a voter's new signing key into the log, once the voter runs with it.
     ``is_alone`` is True for a cluster's only voter, which cannot be removed."""
-    first = "add a second voter (see docs/changing-voters.md), " if is_alone else ""
+    first = "add a second voter (see docs/operations.md), " if is_alone else ""
     return (
         f"leave it running with its disk, {first}and run `trex voters remove {voter}` and then "
         f"`trex voters add {address}`. Finally, copy every listener's updated directory from "

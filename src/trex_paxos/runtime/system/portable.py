@@ -2,7 +2,7 @@
 
 A fallback never weakens durability and never gives another user access. If it cannot guarantee
 that, it raises an exception. Code that can simply do without a feature checks :data:`IS_LINUX`.
-docs/laptops.md lists the differences.
+docs/install.md lists the differences.
 """
 
 from __future__ import annotations
