@@ -197,11 +197,13 @@ def application(listener: Listener, sql: Path | None = None) -> Starlette:
     """
     if sql is None and listener.directory is not None:
         sql = listener.directory / SOCKET_FILE
-    return application_with(Writes(Watch(listener)), sql)
+    app = application_with(Writes(Watch(listener)), sql)
+    app.user_middleware.append(Middleware(ending_with_server))  # TRex's own server needs none
+    return app
 
 
 def application_with(writes: Writes, sql: Path | None) -> Starlette:
-    """As :func:`application`, with the operations of ``writes`` too."""
+    """As :func:`application`, with the operations of ``writes`` too, for TRex's own server."""
     watch, client = writes.watch, SqlSocketClient(sql)
     listener = watch.listener
     query = client.answer
@@ -259,10 +261,7 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
             *map(route, dict.fromkeys(operation.path for operation, _ in served)),
             Route("/v1/openapi.json", openapi),
         ],
-        middleware=[
-            Middleware(with_age, age_at=lambda _path: own_age(listener)),
-            Middleware(ending_with_server),
-        ],
+        middleware=[Middleware(with_age, age_at=lambda _path: own_age(listener))],
         exception_handlers={
             RefusedError: _refused,
             HTTPException: partial(_unserved, writes),

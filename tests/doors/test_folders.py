@@ -133,7 +133,8 @@ def test_a_root_that_limits_names_limits_reading_too(cluster, tmp_path):
     assert Ceiling(folder, cluster[0], limiting(cluster[0], root))().readable == ("a/",)
 
 
-def test_damaged_or_missing_write_credentials_lift_no_limit(cluster, tmp_path):
+def test_damaged_or_missing_write_credentials_lift_no_limit(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr("trex_paxos.runtime.http.certificates.LOOK_S", 0)
     folder, rules = machine(cluster, tmp_path / "machine"), limiting(cluster[0], COMPANY)
     running = Ceiling(folder, cluster[0], rules)
     (folder / "node.pem").write_text("damaged")

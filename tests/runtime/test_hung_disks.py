@@ -9,6 +9,7 @@ import ssl
 import threading
 from contextlib import ExitStack
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -82,7 +83,8 @@ def test_a_fork_has_its_own_threads(tmp_path):
 
 
 @pytest.mark.parametrize("only_reads", [False, True])
-def test_the_last_good_credentials_stay_until_the_folder_answers(only_reads):
+def test_the_last_good_credentials_stay_until_the_folder_answers(only_reads, monkeypatch):
+    monkeypatch.setattr("trex_paxos.runtime.http.certificates.LOOK_S", 0)
     grant = Grant(f"hung-{only_reads}", "writer")
     own = Credentials(issue(CONFIG, grant), CLUSTER)
     ceiling, before = Ceiling(own.folder, CLUSTER, lambda: None), own.holder
@@ -95,6 +97,19 @@ def test_the_last_good_credentials_stay_until_the_folder_answers(only_reads):
         assert len(until(lambda: hung)) == 1
     assert own.refresh() and own.grant == ceiling() == limited
     assert not own.refresh()
+
+
+def test_new_write_credentials_count_after_50_ms_and_are_not_looked_for_earlier(monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: now_s)
+    monkeypatch.setattr("trex_paxos.runtime.http.certificates.time", clock)
+    grant, now_s = Grant("narrowed", "writer"), 100.0
+    ceiling = Ceiling(issue(CONFIG, grant), CLUSTER, lambda: None)
+    assert ceiling() == grant
+    issue(CONFIG, limited := Grant(grant.name, "writer", ("app/",)))
+    now_s += 0.049
+    assert ceiling() == grant
+    now_s += 0.002
+    assert ceiling() == limited
 
 
 def test_tokens_on_a_hung_disk_admit_nobody(tmp_path):

@@ -55,19 +55,23 @@ class Budget:
         """Use ``size`` bytes during the block, or all of them if ``size`` is larger. Raises
         :class:`RefusedError` (503) if they are not free within ``wait_s``."""
         size = min(size, self._size)
-        with anyio.move_on_after(wait_s) as waiting:
-            async with self._first_in_line:
-                while self._free < size:
-                    self._freed = anyio.Event()
-                    await self._freed.wait()
-                self._free -= size
-        if waiting.cancelled_caught:
-            raise busy("Nothing was done, because too many writes are waiting at this agent")
+        if self._first_in_line.locked() or self._free < size:
+            await self._wait_for(size, wait_s)
+        self._free -= size
         try:
             yield
         finally:
             self._free += size
             self._freed.set()
+
+    async def _wait_for(self, size: int, wait_s: float) -> None:
+        with anyio.move_on_after(wait_s) as waiting:
+            async with self._first_in_line:
+                while self._free < size:
+                    self._freed = anyio.Event()
+                    await self._freed.wait()
+        if waiting.cancelled_caught:
+            raise busy("Nothing was done, because too many writes are waiting at this agent")
 
 
 class AgentWrites(WriteService):

@@ -146,7 +146,8 @@ class Guarded:
         answer yet is refused. Any other request is broken off: a refusal would say that nothing was
         done. Access is checked again from the credentials ``shown``, and must still give the rights
         of ``caller``."""
-        request = anyio.CancelScope()
+        loop, request = asyncio.get_running_loop(), anyio.CancelScope()
+        timer: asyncio.TimerHandle
         refusals: list[RefusedError] = []
         has_begun = False
 
@@ -159,10 +160,11 @@ class Guarded:
             if refusals:
                 request.cancel()
 
-        async def keep_checking() -> None:
-            while not refusals:
-                await asyncio.sleep(AGAIN_S)
-                check()
+        def keep_checking() -> None:
+            nonlocal timer
+            check()
+            if not refusals:
+                timer = loop.call_later(AGAIN_S, keep_checking)
 
         async def sent(message: Message) -> None:
             nonlocal has_begun
@@ -174,12 +176,12 @@ class Guarded:
                 has_begun = True
                 await send(message)
 
-        checking = asyncio.create_task(keep_checking())
+        timer = loop.call_later(AGAIN_S, keep_checking)
         try:
             with request:
                 await self._app(scope, receive, sent)
         finally:
-            checking.cancel()
+            timer.cancel()
         if refusals and not has_begun and scope["method"] in _reading_methods(scope["path"]):
             await refusals[0].response()(scope, receive, send)
         elif refusals:

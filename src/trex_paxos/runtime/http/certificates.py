@@ -18,7 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -35,6 +35,9 @@ from trex_paxos.runtime.http.errors import RefusedError, not_caught_up
 from trex_paxos.runtime.identity.credentials import own_files
 from trex_paxos.runtime.system.files import read_regular
 
+LOOK_S: Final = 0.05
+"""Changed write credentials limit the callers after at most this many seconds. Looking at the file
+for each request would cost two switches between threads."""
 _Read: TypeAlias = tuple[tuple[bytes, ...], tuple[int, ...]]
 """The certificates of a file, and the file's stamp."""
 
@@ -88,6 +91,7 @@ class Ceiling:
         self._cluster_id = cluster_id
         self._rules = rules
         self._stamp: tuple[int, ...] = ()
+        self._look_at_s = 0.0
         self._poll: DiskPoll[_Read] = DiskPoll(folder, is_patient=True)
         self._chain: tuple[bytes, ...] = ()
         """The newest certificates that could be read in the folder."""
@@ -98,13 +102,15 @@ class Ceiling:
         self._chain, self._stamp = self._read()
 
     def __call__(self) -> Grant | None:
-        """:meth:`grant`, by the present files."""
+        """:meth:`grant`, by the files as they were at most LOOK_S ago."""
         self.refresh()
         return self.grant()
 
     def refresh(self) -> object:
         """Read the certificate if it has changed. While the result is equal, so are the rights."""
-        self._chain, self._stamp = self._poll(self._read, (self._chain, self._stamp))
+        if (now_s := time.monotonic()) >= self._look_at_s:
+            self._look_at_s = now_s + LOOK_S
+            self._chain, self._stamp = self._poll(self._read, (self._chain, self._stamp))
         return self._chain, self._rules()
 
     def _read(self) -> _Read:
