@@ -5,6 +5,13 @@
 Each agent checks three servers, keeps two files, and answers picks over HTTP, in a cluster of 900
 members. Both run at the same time on 127.0.0.1. It prints JSON lines, in which a ``ratio`` is
 TRex's figure divided by Consul's. It needs ``consul`` on the PATH, which conda-forge has.
+
+The checks run once a second. The figure at rest is the average over 60 s, and begins 45 s after the
+first 100 picks. Each cluster has one server or voter, which is not counted. Only TRex encrypts.
+
+consul-template is not counted, because two watches of Consul's agent write the files, as JSON. At
+Consul, a pick is a prepared query, which its server answers. The other machines are only entries,
+so Consul gossips with one peer.
 """
 
 from __future__ import annotations

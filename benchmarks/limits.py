@@ -10,6 +10,8 @@ A timer in each voter's event loop measures how long it cannot run. ``turn_ms`` 
 time on the wall clock, and ``turn_cpu_ms`` in CPU time of the loop's thread. On a busy
 machine only the second is meaningful, but it leaves out waits for the disk and for the voter's
 other threads. The ratios are those times by the heartbeat interval. ``--steps`` prints each step.
+
+Memory is the peak of a node's main process, so it includes the loading of a snapshot.
 """
 
 from __future__ import annotations

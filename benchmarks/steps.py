@@ -4,6 +4,15 @@ Five voters and a listener with a store run under the load of ``benchmarks.peers
 samples its own stack, and charges the time to the innermost function that STEPS names. Prints a
 Markdown table of microseconds for one write; the follower's are the mean of all four.
 
+On two cores, a few clients fill the machine, so the CPU time of a write decides the rate.
+
+- With one client, each write bears the whole fixed cost of a batch. It passes through the client,
+  the leader, two followers and the leader again. Each has just woken, and runs Python several times
+  slower than in a loop. The voters also share one disk, and Linux often runs their syncs one after
+  the other.
+- With many clients, what remains for each write is TLS and TCP on its connection, and applying it
+  at every voter. The one Python process of all clients takes a large share of the cores too.
+
     python -m benchmarks.steps [--clients 64] [--seconds 10]
 """
 

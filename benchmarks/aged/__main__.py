@@ -4,7 +4,19 @@
 
 It prints a table for each release, with the median of the rounds and its ratio to the short
 journal. Building the default history takes about five minutes and 1.1 GiB. With --dir it is kept,
-and later runs use it again. See benchmarks/README.md for the method.
+and later runs use it again.
+
+The default history is 97 days of a fleet of 300 machines, which almost fill a voter's journal.
+Three clusters of one voter are compared. Each has the same number of slots since its newest
+snapshot (--since), but a different journal:
+
+  full    all days (--days), from slot 1
+  tenth   a tenth as many days of the same fleet, from slot 1
+  short   the same log and state as the full one, but only from the second newest snapshot on
+
+An agent's DNS response counts once it has the right address. Before the agent starts, the archive
+gets one request while all but its oldest segment are hidden. That simulates an archive that has had
+no request since.
 """
 
 from __future__ import annotations
@@ -41,7 +53,9 @@ def print_table(release: str, rows: list[str], rounds: dict[str, list[dict[str, 
 
 def main() -> None:
     """Build or find the clusters, and measure them in turns."""
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--dir", type=Path, help="keep the clusters here, and use them again")
     parser.add_argument("--release", nargs="+", choices=["this", *COMMITS], default=["this"])
     parser.add_argument("--rows", nargs="+", choices=ROWS, default=list(ROWS))

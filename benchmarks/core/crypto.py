@@ -4,6 +4,9 @@ Run: ``python -m benchmarks.core.crypto``. Prints one JSON line for each figure:
 CPU time, and its ratio to the floor measured in the same run, on the same bytes and with
 nothing around it: the bare cipher, or a signature of OpenSSL (TRex signs with libsodium, which
 takes about half).
+
+These operations take many times as long on a core that has just slept, so an idle cluster pays the
+most for each.
 """
 
 from __future__ import annotations

@@ -6,6 +6,15 @@
 
 Each scene has a line. So has the time "after" it, until the crowd is calm enough for the next.
 
+The scenes share one crowd, which joins a few holders at a time, as quickly as the leader responds.
+A fault lasts until each holder has renewed twice, and is then undone. The next scene begins when
+all holders have their connections, and no voter reports a crowd. In `cut`, each affected holder
+costs the leader two TLS handshakes, because it connects through a follower.
+
+The release `last` has the last release's voters and real clients, and lean holders that follow its
+rules. `last-voters` and `last-holders` mix the two releases. benchmarks/README.md says what the
+lean holders leave out.
+
 Figures (`real_` is the same for the real clients):
   lapsed            holders whose lease ran out by their own clock, which ends a lock
   ended             holders whose lease the voters ended, which marks a member as down

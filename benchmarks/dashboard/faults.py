@@ -13,6 +13,9 @@ agree with the dashboard (see ``agreement``), and so must the conditions of the 
 `prometheus` is installed.  Then the advice is followed: a
 voter that may be stopped is stopped, and a write must still succeed.  JSON lines, then a table,
 then one line that sums up; exit code 1 if any of this was not so.
+
+Network faults are simulated by dropping datagrams at the sender's socket. Wrong clocks are not
+covered. The load is about 20 writes a second.
 """
 
 from __future__ import annotations

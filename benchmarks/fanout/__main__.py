@@ -6,6 +6,13 @@
 
 Each scene has a line, and so has the start of the fleet.
 
+During a fault, a value is written immediately, and then once a second. The scene ends when all real
+listeners have a later write and their best way to the stream, and have renewed their leases twice.
+
+`--releases last` runs the last release, and `--releases 0.10.0` the last one without an overflow.
+`last-voters` takes only the voters from the last release. `old-listeners` mixes listeners of this
+code and of the last release. benchmarks/README.md says what the lean followers leave out.
+
 Figures:
   delay_s           the longest time from a write's acknowledgment until a real listener has
                     applied it. p50_s and p99_s are over all writes and listeners

@@ -3,6 +3,9 @@
 A lean follower costs its archive as much as a listener that reaches no relay, but it discards the
 stream without decrypting it. All in an overflow get the same bytes, so the last one, the *scout*,
 reads them for all. If it lacks slots, each follower of the overflow fetches them in its turn.
+
+Lean followers take their places at the archive first, so the real listeners beside them show the
+delay in the overflow. If you change the listener's turns, change them here too.
 """
 
 from __future__ import annotations

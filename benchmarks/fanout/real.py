@@ -2,6 +2,10 @@
 
 With the argument ``leases``, each is a whole machine: it also keeps a member on a lease, by a
 client of its own. ``orders`` lists the orders. This module also runs with older releases.
+
+To fit on one machine, the listeners start one after the other, look for new credentials only every
+3 s, and verify equal signatures only once in a process. They offer the curve P-256, and have a
+lower priority than the archives.
 """
 
 from __future__ import annotations

@@ -5,6 +5,23 @@
 Prints a line of JSON for each day and version. All days take about 25 minutes for each version.
 Everything runs in namespaces that end with the benchmark. That needs root, `ip` and `nft`.
 The day `switchover` also needs `redis-server` and `redis-cli`.
+
+Five machines, which are network namespaces, run the program of examples/follow_ring at three
+voters, with a check's default settings. The benchmark adds only a database and switches for faults
+to that program. Between days, the fleet is brought back to five healthy machines.
+
+- A router sends 20 requests a second with `pick`, without retries. Each request has a new
+  connection, and fails after 2 s.
+- The largest share is the part of 1,000 keys that the busiest machine gets.
+- A fault is watched for 15 s, unless the day's description says a minute.
+- A hung application blocks its event loops, and an overloaded one responds after 5 s.
+- Slow starters are loaded one by one, and all begin to serve 15 s after the last.
+- Old values count from the moment at which the router sees the member up again.
+- For `rest`, one process holds 300 members, whose checks are functions.
+
+On the days of ordinary servers, such as Redis, `trex members join --keep` runs beside each server.
+Each of those days has a new cluster, and a grace period of 20 s. A server has one worker, and each
+response takes 3 s while it is busy.
 """
 
 from __future__ import annotations

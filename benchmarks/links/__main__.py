@@ -25,6 +25,12 @@ Figures (null means never):
   answered_share                     of the writes that the link can carry, in the last 10 s
   load                               of this machine: above its cores, times mean little
 
+For sent_by_needed and useful_share, 1.0 is ideal. sick.py explains the scenes of partial failures.
+
+Several runs can go side by side, since each has its own namespaces and directory, but their times
+then mean little. If load is far above the number of cores, the same is true of elections, and of
+the lost leases of many holders.
+
 It needs iproute2 and etcd-server. Some scenes need nftables, strace, vde-switch, vde-wirefilter,
 e2fsprogs, FUSE and loop devices.
 """

@@ -1,6 +1,23 @@
 """Scenes in which a part half works, and the ordinary days that a remedy must not make worse.
 
 Most faults here last until the scene's last call has ended, so that no repair helps a late call.
+
+Each of five servers has a network namespace. One client writes five times a second, and another
+reads linearizably as often, each call with a timeout of 5 s. Each of ``--holders`` more clients
+holds a lease of 10 s. A fault begins just before the last holder's renewal. In `site-link`, the
+three sites have two servers, two servers and one server.
+
+A remedy for the faults from `unreachable` to `lasting` must not worsen the ordinary failures from
+`leader-killed` to `starved-leader`, or the scene `commits --servers 5`.
+
+- etcd's clients get the servers that work. They call the followers that they can reach, in turns,
+  and the leader in `snapshot` and `lasting`. Like TRex's clients, they give up a lease by their own
+  clock. A snapshot of etcd does not hold the keys, so it is small.
+- All clients share one process. Their renewals are spread evenly, but their TLS handshakes wait for
+  each other. If `callers_cpu_s` is several seconds, that process may be why leases were lost.
+- A disk is ext4 on a loop device. A process serves its blocks in the order of their arrival, and is
+  stopped for a stall. `all-disks` is hardest if the syncs before it took under 10 ms, which needs
+  an idle machine.
 """
 
 from __future__ import annotations

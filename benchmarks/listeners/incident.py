@@ -9,6 +9,8 @@ incident near the beginning, the middle and the end of history. The slowest of t
 
 With --old, the cost of storing a slot is measured in turn with this code and with that of another
 checkout, which needs its own `.venv`. Prints JSON lines.
+
+Half of the rows of history are member events.
 """
 
 from __future__ import annotations

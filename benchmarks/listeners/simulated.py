@@ -13,6 +13,10 @@ Hundreds of listeners share a core here, so trust the counts more than the times
 process open, verify and decode each datagram only once. The last column is the longest pause of
 their loops: a row with more than a second shows this machine's overload, and not the protocol.
 
+The simulated times hold at best for listeners that have a free core, because those that share one
+read late. After a datagram that was lost for all, many of them therefore ask for its repair,
+whereas in the simulator one asks and the others hear that.
+
     python -m benchmarks.listeners.simulated [--listeners 200 500] [--way multicast unicast]
 """
 

@@ -12,6 +12,8 @@ more, with the leader killed in each change, as soon as the change is in its log
 ``--slots`` slots in the log and ``--state-mb`` megabytes of state, a voter of three is killed, gets
 an empty disk, and is replaced: ``took_s`` is how long the cluster had one voter less, from the kill
 until the new one votes.
+
+The clients keep two cores busy, so a failover takes longer here than it does with a single client.
 """
 
 from __future__ import annotations

@@ -1,6 +1,32 @@
 """Thousands of simulated listeners: ``python -m tests.simulator.crowd``.
 
-benchmarks/README.md says what is shipped code, and what is modelled.
+Five voters commit 200 bytes ten times a second. A run lasts 10 s, or until every listener has the
+stream and is up to date. It fails if a listener starves. All runs take a few minutes of one core.
+
+Each cell of the table shows the worst second at the busiest voter with its archive, and the whole
+run in brackets. It counts what arrives, even if that is then dropped. "Connects" are SYN packets,
+and a "depth" of 1 means that there are no relays. "Last listener" is the longest time from a
+commit, or from the start, until all listeners have the slot.
+
+``--listeners 10000 --rate 1 --scenario isolated dead majority all`` loses voters, including the
+leader. The "oldest ring" is then the highest age at any listener, without the time in which no
+majority could be reached.
+
+- Shipped code runs the learner, the age of the ring, the publisher with its repair cache, the
+  roster, the schedule of reports, the choice of mode and of relays, referrals, and the archives'
+  bandwidth. All limits have their shipped values.
+- The network is modelled. A hop takes 0.5 ms, and an election 1 s. TCP has a backlog, repeats a SYN
+  after 1 s, and turns a loss into 200 ms of delay.
+- Admission to archives and relays, their responses, and the loop that searches for a relay are
+  imitated. New listeners start within 1 s, and load a snapshot of 256 KiB and 100 slots. Relays die
+  without closing their connections. With multicast, a tenth of all listeners die, at 1 % loss.
+- To save time, the listeners that have missed nothing share one learner and one age. Voters,
+  archives and multicast listeners share one roster.
+- The simulation leaves out cryptography, CPU time, the capacity of links, the quiet stream, traffic
+  between archives, and listeners that do not relay or report. A listener's HTTP service and etcd
+  endpoint are therefore not simulated, and each counts as a further listener.
+
+``benchmarks.listeners.simulated`` compares the simulation with real processes.
 """
 
 from __future__ import annotations
@@ -26,7 +52,11 @@ HELP = {
 
 
 def main(arguments: list[str] | None = None) -> int:
-    parser = argparse.ArgumentParser("python -m tests.simulator.crowd", description=__doc__)
+    parser = argparse.ArgumentParser(
+        "python -m tests.simulator.crowd",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("--listeners", type=int, nargs="+", default=[100, 1000, 10_000])
     parser.add_argument("--way", nargs="+", choices=WAYS, default=WAYS)
     scenarios = [*SCENARIOS, *MORE_SCENARIOS]
