@@ -22,6 +22,10 @@ from typing import Final, NoReturn
 INTERRUPTED: Final = 130
 CRASHED: Final = 70
 """As ``runtime.processes.process.CRASHED``, which cannot be imported without libraries."""
+_RELOAD_AT_HANGUP: Final = ("agent run", "render")
+_END_AT_ONCE: Final = ("config get", "config put", "config list", "config delete", "config cas")
+"""Scripts call these often, and most of their time is spent on imports, so even the libraries'
+imports are lazy. A longer command must not do that: an upgrade may replace the files meanwhile."""
 
 
 def _run(program: str) -> None:
@@ -62,16 +66,18 @@ def _end_after_failed_import(error: BaseException) -> NoReturn:
     sys.exit(CRASHED)
 
 
-def _reloads_at_hangup(words: list[str]) -> bool:
-    """True if ``words`` name a command of ``trex`` to which SIGHUP means a reload."""
+def _is_one_of(commands: tuple[str, ...], words: list[str]) -> bool:
+    """True if the arguments ``words`` of ``trex`` name one of ``commands``."""
     while words and words[0].startswith("--"):  # the global options
         words = words[1:] if "=" in words[0] else words[2:]
-    return words[:2] == ["agent", "run"] or words[:1] == ["render"]
+    return any(" ".join(words[:count]) in commands for count in (1, 2))
 
 
 def trex() -> None:
     """Run ``trex``: client, administration and demo."""
-    if _reloads_at_hangup(sys.argv[1:]) and hasattr(signal, "SIGHUP"):
+    if _is_one_of(_END_AT_ONCE, sys.argv[1:]):
+        sys.set_lazy_imports("all")
+    if _is_one_of(_RELOAD_AT_HANGUP, sys.argv[1:]) and hasattr(signal, "SIGHUP"):
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])  # until it has its handler
     _run("cli.__main__")
 

@@ -21,6 +21,7 @@ from trex_paxos.cli import commands, tables
 from trex_paxos.cli.commands import voters
 from trex_paxos.cli.conversion import convert_without_pydantic
 from trex_paxos.client.change_voters import CHANGE_S
+from trex_paxos.commands import trex
 from trex_paxos.service import cli as service_commands
 
 PROGRAM = """
@@ -54,6 +55,43 @@ def test_a_get_loads_only_its_own_command_and_the_client(fake):
     assert not modules & {f"trex_paxos.core.metadata.{each}" for each in ("nodes", "transitions")}
     prefix = f"{commands.__name__}."
     assert {each for each in modules if each.startswith(prefix)} == {f"{prefix}config"}
+
+
+@pytest.mark.parametrize("words", ["config get a", "config watch", "lock a", "--help"])
+def test_only_short_commands_make_the_libraries_imports_lazy(words, monkeypatch):
+    modes = []
+    monkeypatch.setattr(sys, "set_lazy_imports", modes.append)
+    monkeypatch.setattr(sys, "argv", ["trex", *words.split()])
+    monkeypatch.setattr("trex_paxos.commands._run", lambda _: None)
+    trex()
+    assert modes == (["all"] if words == "config get a" else [])
+
+
+@pytest.mark.parametrize(
+    ("words", "code"),
+    [
+        ("get a", 0),
+        ("get a --json", 0),
+        ("get missing", 1),
+        ("list", 0),
+        ("cas a c --slot 0", 1),
+        ("delete missing", 1),
+        ("put a b --lease 12345", 1),
+        ("get a --jsno", 2),
+        ("get a --credentials missing", 1),
+        ("put --help", 0),
+    ],
+)
+def test_lazy_imports_change_no_output(fake, words, code):
+    def output(first):
+        program = f"import sys\n{first}\nfrom trex_paxos.commands import trex\ntrex()"
+        command = [sys.executable, "-P", "-c", program, "config", *words.split()]
+        ran = subprocess.run(command, capture_output=True, text=True, timeout=120)
+        return ran.returncode, ran.stdout, ran.stderr
+
+    assert Ran("config", "put", "a", "b").code == 0
+    eager = output("sys.set_lazy_imports = lambda _: None")
+    assert output("") == eager and eager[0] == code
 
 
 def test_an_agent_with_its_default_folder_loads_only_what_its_file_needs(tmp_path):
