@@ -43,8 +43,9 @@ STATE = {
     "member_health": Table(
         "shows [why members are down](troubleshooting.md#members-are-down), except for data store "
         "nodes.",
-        "ring id state error",
+        "ring id state",
         {
+            "error": "is the error of the member's health check",
             "why": "is `starting`, `standby`, `stopped`, `silent`, `failing`, `drained` or "
             "`set down`, and `NULL` for a member that is up or joining",
             "since": "is when it went down or an operator set its state, if that is known",
@@ -60,8 +61,8 @@ STATE = {
         "value",
         {
             "key": "shows a binary key as `trex/bytes/HEX`, which `unhex(key[12:])` decodes",
-            "slot": "is that of the last write",
-            "value_base64": "replaces a `value` that is not UTF-8",
+            "slot": "is the slot that last wrote the key",
+            "value_base64": "holds a value that is not UTF-8, for which `value` is `NULL`",
             "created": "is etcd's `create_revision`",
             "version": "is etcd's `version`",
         },
@@ -77,7 +78,7 @@ STATE = {
         "name value lease shared waiting",
         {
             "claim": "is the slot of the request",
-            "permits": "is a semaphore's maximum number of holders",
+            "permits": "is the maximum number of holders, if it is above 1",
             "token": "is the fencing token, or `NULL` for a waiter",
         },
     ),
@@ -108,13 +109,14 @@ LOG = {
             "kind": "is the command, such as `config_put`, and begins with `etcd_` for etcd writes",
             "key": "is the key, member or lease that the command affects",
             "chain": "is a hash of the log so far",
-            "caller": "is the user or certificate that called a listener's port",
+            "caller": "is the user or certificate that called a listener's port, if any",
         },
     ),
     "history": Table(
         "has a row for each change. Compaction through the etcd API does not delete these rows.",
-        "slot key writer caller",
+        "slot writer caller",
         {
+            "key": "is the key, or the id of the member, lease or claim",
             "kind": "is `config`, `member`, `lease` or `claim`, which is a lock request",
             "old": "is the row before, as JSON, or `NULL`",
             "new": "is the row after, or `NULL`",
@@ -152,16 +154,20 @@ LOG = {
     ),
     "voters": Table(
         "has a row for each voter in each past or present set of voters.",
-        "id host peer_port client_port archive_port last_slot",
-        {"key": "is its public key", "first_slot": "may lie in the future"},
+        "id host peer_port client_port archive_port",
+        {
+            "key": "is the voter's public key, or `NULL`",
+            "first_slot": "is where the set begins, which may lie in the future",
+            "last_slot": "is where the set ends, or `NULL`",
+        },
     ),
 }
 
 PAST = {
     "members_at(slot)": Table("returns the members at an earlier slot.", like="members"),
-    "member_health_at(slot)": Table("returns their health.", like="member_health"),
-    "config_at(slot)": Table("returns the keys.", like="config"),
-    "ring_members_at(slot)": Table("returns each ring's members.", like="ring_members"),
+    "member_health_at(slot)": Table("returns each member's health.", like="member_health"),
+    "config_at(slot)": Table("returns the keys at a slot.", like="config"),
+    "ring_members_at(slot)": Table("returns each ring's members at a slot.", like="ring_members"),
     "members_down_at(time)": Table(
         "returns the members that were not `up` at a time. Because a member whose machine dies is "
         "soon removed, it also returns those that had left in the hour before and not returned. "
@@ -208,7 +214,8 @@ NODES = {
         "without owners. Ordinary members count as current while they are `up`.",
         "ring min_current",
         {
-            "degraded": "is the fraction with fewer copies than wanted",
+            "degraded": "is the fraction with fewer copies than wanted. It includes `unwritable`, "
+            "which includes `unreadable`",
             "unwritable": "is the fraction with fewer than `min_current`, which a write needs",
             "unreadable": "is the fraction with none",
         },
@@ -219,8 +226,10 @@ NODES = {
     ),
     "ring_plans": Table(
         "lists the ring changes that are in progress.",
-        "ring since why",
+        "ring",
         {
+            "since": "is when the change reached its `step`",
+            "why": "says in words what the change is waiting for",
             "member": "is the node, or the first of several that join together",
             "change": "is `join`, `leave`, `move`, `replace` or `settings`",
             "step": "is `prepared` or `started`",
