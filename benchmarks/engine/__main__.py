@@ -3,7 +3,8 @@
     just bench-engine [--seconds 2] [--rounds 3]     # all systems in turns, and their ratios
     just bench-engine --only engine --callers 64     # one system at one load
     just bench-engine --only default 0.9.0 blocking 0.9.0-blocking    # the default settings
-    just bench-engine --only default 0.13.0          # beside the last release
+    just bench-engine --only default 0.14.0          # beside the last release
+    just bench-engine --only engine 0.14.0-engine --figure processor_us    # CPU time of a commit
     just bench-engine --only waiters 0.9.0 blocking-waiters 0.9.0-blocking    # with 100 waiters
     just bench-engine --settings 1ms                 # do not look for PySyncObj's best setting
     just bench-engine --only arrivals                # independent callers, at half of the capacity
@@ -44,6 +45,8 @@ RELEASES = {
     "0.9.0": VERSIONS["0.9.0"],
     "0.9.0-blocking": VERSIONS["0.9.0"],
     "0.13.0": VERSIONS["0.13.0"],
+    "0.14.0": VERSIONS["0.14.0"],
+    "0.14.0-engine": VERSIONS["0.14.0"],
 }
 BEFORE = {
     "default": "0.9.0",
@@ -112,7 +115,7 @@ def compare(asked: argparse.Namespace, callers: int, old_code: Path) -> None:
         program = partial(syncobj.run, syncobj.SETTINGS[setting])
         turns[f"pysyncobj {setting}"] = partial(turn, program)
     if turns:
-        take_turns(turns, {"callers": callers}, asked.rounds, "commits_per_s")
+        take_turns(turns, {"callers": callers}, asked.rounds, asked.figure)
 
 
 def compare_arrivals(asked: argparse.Namespace, old_code: Path) -> None:
@@ -135,6 +138,8 @@ def main() -> None:
     parser.add_argument("--callers", nargs="+", type=int, default=[1, CALLERS, 512])
     parser.add_argument("--seconds", type=float, default=2.0, help="of full load in a turn")
     parser.add_argument("--rounds", type=int, default=3)
+    figures = ["commits_per_s", "processor_us"]
+    parser.add_argument("--figure", choices=figures, default=figures[0], help="for the ratios")
     parser.add_argument("--settings", nargs="+", choices=settings, default=settings)
     parser.add_argument("--commands", type=int, default=1_000_000)
     parser.add_argument("--state-mib", type=int, default=100)

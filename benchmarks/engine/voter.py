@@ -246,6 +246,8 @@ SETTINGS: dict[str, Callable[[int, Layout], AbstractAsyncContextManager[object]]
     "engine": partial(_open_shipped, append_in_loop=True),
     "default": _open_shipped,
     "waiters": partial(_open_shipped, waiters=WAITERS),
+    "0.14.0": _open_shipped,
+    "0.14.0-engine": partial(_open_shipped, append_in_loop=True),
     "0.13.0": _open_shipped,
     "0.9.0": _open_shipped,
     "0.8.0": _open_shipped,

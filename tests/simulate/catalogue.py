@@ -12,6 +12,7 @@ from tests.add_ons.node.simulation import events as nodes
 from tests.add_ons.partitions.simulation import scenes as partitions
 from tests.core.engine.simulation import loaded
 from tests.core.engine.simulation import world as engines
+from tests.core.engine.simulation.busy import BusyMixedWorld, BusyWorld
 from tests.core.engine.simulation.careless import MISTAKES
 from tests.core.engine.simulation.diverged import DivergedWorld
 from tests.core.engine.simulation.mixed import MixedWorld
@@ -102,6 +103,10 @@ def _members(seed, *, trace=False) -> Played:
 
 def _engines(seed) -> Played:
     return Played(engines.simulate(seed, MixedWorld if seed % 3 == 2 else engines.World).seen)
+
+
+def _busy_engines(seed) -> Played:
+    return Played(engines.simulate(seed, BusyMixedWorld if seed % 3 == 2 else BusyWorld).seen)
 
 
 def _diverged(seed) -> Played:
@@ -233,6 +238,12 @@ SIMULATORS = {
         _engines,
         short_seeds=60,
         night_seeds=10_000,
+    ),
+    "engines-busy": Simulator(
+        "as engines, with a leader that is busy enough to batch its Accepts",
+        _busy_engines,
+        short_seeds=10,
+        night_seeds=1_000,
     ),
     "engines-careless": Simulator(
         "engines whose user makes a mistake; a seed plays each mistake once",

@@ -123,6 +123,7 @@ PARTS = {
             "engines",
             "engines-careless",
             "engines-diverged",
+            "engines-busy",
             "engines-overload",
             "engines-overload-lasting",
         ),

@@ -215,10 +215,9 @@ class Engine:
     def _take_work(self) -> EngineWork:
         if work := self._advance(self._node.take_work):
             return work
-        store = self._node.store
         if self._is_closed:
-            store.write_last()
-            return EngineWork([], self._node.requests.take_answers(), store.take_writes())
+            return self._node.take_last_work()
+        store = self._node.store
         if not (self._has_last_write or store.is_writing):
             self._has_last_write = True
             store.write_halt(self._halted)

@@ -105,6 +105,16 @@ class Leading:
         """True if this leader should step down."""
         return self._stalled_ticks >= STALL_TICKS
 
+    @property
+    def may_hold_accepts(self) -> bool:
+        """True if the newest proposal may wait for the next tick (``paxos.accept_batching``)."""
+        # A follower answers its callers from its own machine, so it needs the values and the tip.
+        if self._awaited:
+            return False
+        # Proposals for a distant quorum overlap. If a follower failed, all commits of the next
+        # round trip would wait for a tick, instead of only one.
+        return self._round_trip_ticks < FAR_TICKS
+
     def tick(self, state: State, role: Leader) -> None:
         """Measure the round trip, and the time in which values wait and none is committed."""
         self._answer_ages.append(state.tick - role.quorum_tick)

@@ -52,11 +52,15 @@ from trex_paxos.core.engine.storage_checks import StorageChecks
 from trex_paxos.core.engine.store import Store, recover
 from trex_paxos.core.engine.values import EngineStatus, EngineWork
 from trex_paxos.core.machine import Machine
+from trex_paxos.core.pacing import WINDOW_BYTES_MIN
+from trex_paxos.core.paxos.accept_batching import BUSY_S, AcceptBatcher
 from trex_paxos.core.paxos.state import (
+    Beat,
     Config,
     Event,
     Install,
     Leader,
+    Propose,
     Receive,
     Send,
     State,
@@ -71,6 +75,7 @@ from trex_paxos.core.wire.frames import FrameError
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     Accept,
+    Accepted,
     Ballot,
     Heartbeat,
     HeartbeatAck,
@@ -85,6 +90,12 @@ thread."""
 ELECTION_TICKS_MAX: Final = 75
 PERIOD_TICKS: Final = 50
 """The interval at which hashes are compared, and unused sessions closed."""
+BATCHER_TICK_S: Final = 0.75 * BUSY_S
+"""An engine's only clock is its ticks. With this length for a tick, the batcher holds an Accept
+only if the previous Accept was in the same tick or in the one before."""
+HELD_BYTES_MAX: Final = WINDOW_BYTES_MIN // 2
+"""Held Accepts count against a follower's window (S1). If they filled it, later Accepts would queue
+behind them, and a heartbeat could not announce those commits to the follower's reads (S3)."""
 NO_LEVELS: Final = (
     "The machine has levels, which an engine does not support. An engine never raises the level, "
     "and TooOld does not stop such a machine, so an old voter would skip a new command. Remove "
@@ -101,7 +112,7 @@ PAST_CHANGED: Final = (
 OUTVOTED: Final = (
     "This voter's results differ from those of a majority of the voters, so it rejects commands "
     "and linearizable queries. Use another voter, and follow 'Repair voters that differ' in "
-    "docs/guides/engine.md"
+    "docs/engine.md"
 )
 _SESSION_KINDS: Final = (Kind.OPEN, Kind.CLOSE)
 
@@ -146,6 +157,8 @@ class Node:
         self.store: Final = Store(me, stored, self._gate, log)
         self.requests: Final = Requests()
         self._outbox = Outbox(me)
+        self._batcher = AcceptBatcher(self._outbox.send, HELD_BYTES_MAX)
+        self._last_messages: list[tuple[int, bytes]] = []
         self._peers = Peers(config, stored.founding)
         self._rivals = Rivals()
         self._catching_up = CatchingUp(self._outbox, lacks_first_state=stored.founding.is_joining)
@@ -245,7 +258,18 @@ class Node:
         self.requests.is_closed = True
         for request in list(self.requests.waiting):
             self.give_up(request, "The engine was closed")
+        # No further tick will come. A heartbeat sends the Accepts and the tip that were held back.
+        if self._leading is not None and self._batcher.is_busy(self._batcher_time_s()):
+            self._step(Beat())
+            self._outbox.waiting.pop(self._me.sender, None)  # a closed engine takes no messages
+            self._last_messages = self._take_messages()
         self.store.close(self._replica)
+
+    def take_last_work(self) -> EngineWork:
+        """The work that is left after :meth:`close`."""
+        self.store.write_last()
+        messages, self._last_messages = self._last_messages, []
+        return EngineWork(messages, self.requests.take_answers(), self.store.take_writes())
 
     # --- input ------------------------------------------------------------------------------
 
@@ -255,6 +279,7 @@ class Node:
         if self.store.pauses_voter:
             return
         self._patience.tick()
+        self._batcher.flush()
         self._step(Tick())
         self._step(self._catching_up.tick(self._gate.state))
         self._commands.tick(self._gate.state)
@@ -406,6 +431,8 @@ class Node:
         # none. The asker watches the number of writes in the replies.
         if probe.tests_storage:
             self.store.test()
+        # The asker takes the reply as a sign that all earlier Accepts have arrived, or are lost.
+        self._batcher.flush()
         reply = Probed(sender, probe.tick, self._gate.state.fixed, self.leader(), self.store.writes)
         self._outbox.send(sender[0], reply)
 
@@ -432,8 +459,13 @@ class Node:
     def _step(self, event: Event | None) -> None:
         if event is None:
             return
+        was = self._gate.state.role
         effects = self._gate.step(event)
         state = self._gate.state
+        # A vote that commits has completed a quorum, which gets the next Accepts without delay.
+        leader = was if effects.fixed and type(was) is Leader else None
+        if leader is not None and type(event) is Receive and type(event.message) is Accepted:
+            self._batcher.decided(leader, event.sender)
         if not isinstance(state.role, Leader):
             self._leading = None
         elif self._leading is None:  # a leader never changes its ballot
@@ -442,15 +474,29 @@ class Node:
         if state.leader > self._newest_leader:
             self._newest_leader = state.leader
             self._elections += 1
-        self._send(effects.sends)
+        # Only new proposals are held. An Accept that is repeated, or has waited for a window, is
+        # late already.
+        may_hold = self._leading is not None and self._leading.may_hold_accepts
+        self._send(effects.sends, may_hold=may_hold and type(event) is Propose)
         for run in effects.fixed:
             self._apply(run)
         for catchup in effects.catchups:
             self._catching_up.ask(self._gate.state, catchup.voter)
 
-    def _send(self, sends: Iterable[Send]) -> None:
+    def _send(self, sends: Iterable[Send], *, may_hold: bool = False) -> None:
         for send in sends:
-            self._outbox.send(send.to, send.message)
+            if send.to == self._me.sender:
+                self._outbox.send(send.to, send.message)
+            elif may_hold:
+                self._batcher.send(send.to, send.message, self._batcher_time_s())
+            else:
+                # The batcher holds no Accept that follows a proposal which it has not seen. So the
+                # Accept that announces the commit of a follower's command is not delayed either.
+                self._batcher.flush()
+                self._outbox.send(send.to, send.message)
+
+    def _batcher_time_s(self) -> float:
+        return self._gate.state.tick * BATCHER_TICK_S
 
     def _apply(self, run: FixedRun) -> None:
         replica, commands, hash_slots = self._replica, self._commands, self._comparing.hash_slots
@@ -514,12 +560,15 @@ class Node:
             self._settle()
         # After the steps above, which may have confirmed reads and applied their slots.
         self._queries.answer()
-        state = self._gate.state
-        messages = []
-        if self._outbox.waiting:
-            notice = partial(self._storage_checks.notice, state)
-            messages = self._outbox.take_envelopes(self._peers.founding_code(state), notice)
+        messages = self._take_messages()
         return EngineWork(messages, self.requests.take_answers(), self.store.take_writes())
+
+    def _take_messages(self) -> list[tuple[int, bytes]]:
+        if not self._outbox.waiting:
+            return []
+        state = self._gate.state
+        notice = partial(self._storage_checks.notice, state)
+        return self._outbox.take_envelopes(self._peers.founding_code(state), notice)
 
     def _settle(self) -> None:
         """Deliver this voter's messages to itself, and run the leader's part, until all is done."""

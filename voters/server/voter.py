@@ -53,6 +53,7 @@ from trex_paxos.core.monitoring.alarms import STOP_ADVICE
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.core.monitoring.vitals import REPORT_S
 from trex_paxos.core.pacing import SMALL_BYTES
+from trex_paxos.core.paxos.accept_batching import AcceptBatcher
 from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.invariants import InvariantViolation
 from trex_paxos.core.paxos.state import (
@@ -103,7 +104,6 @@ from trex_paxos.voters.net.machine_check import MachineCheck
 from trex_paxos.voters.net.peers import Transport
 from trex_paxos.voters.net.relay import Relays
 from trex_paxos.voters.own_clients import OwnClients
-from trex_paxos.voters.server.accept_batching import AcceptBatcher
 from trex_paxos.voters.server.admin.administration import Administration
 from trex_paxos.voters.server.admin.replay_check import ReplayCheck
 from trex_paxos.voters.server.admin.revocations import RevocationFile

@@ -143,7 +143,7 @@ def test_a_new_disk_with_a_state_of_later_slots_is_told_so_without_a_leader_too(
 def with_a_disk_of_an_earlier_cluster(*, has_snapshot):
     group = serving()
     for _ in range(30):
-        group.submit(1, b"x")
+        group.submit(3, b"x")
     if has_snapshot:
         group.snapshot()
     earlier = group.disks[3]

@@ -142,8 +142,8 @@ def test_a_snapshot_that_is_no_list_of_chunks_is_named(snapshot):
 
 def test_too_old_refuses_a_start_that_would_skip_a_stored_command():
     group = serving()
-    group.submit(1, b"n")
-    group.submit(1, b"")
+    group.submit(3, b"n")
+    group.submit(3, b"")
     machine = Old()
     machine.error = TooOld
     with pytest.raises(TooOld) as raised:

@@ -122,9 +122,9 @@ def test_the_first_state_is_salvaged_too():
 
 def test_a_halted_storage_is_read_but_makes_no_majority(caplog):
     group = serving()
-    group.submit(1, b"a")
+    group.submit(3, b"a")
     backup = group.disks[3]
-    group.submit(1, b"b")
+    group.submit(3, b"b")
     group.disks[3] = backup
     group.start(3)
     group.halt_of(3)
@@ -138,10 +138,10 @@ def test_a_halted_storage_is_read_but_makes_no_majority(caplog):
 @pytest.mark.parametrize("fault", ["damaged", "missing", "foreign"])
 def test_a_storage_is_read_up_to_its_first_bad_record(fault, caplog):
     group = serving()
-    group.submit(1, b"a")
+    group.submit(3, b"a")
     count = len(group.disks[3])
-    group.submit(1, b"b")
-    group.submit(1, b"c")
+    group.submit(3, b"b")
+    group.submit(3, b"c")
     disk = list(group.disks[3])
     assert count_readable(disk) == len(disk)
     bad = {"damaged": [disk[count][:-1]], "missing": [], "foreign": [group.disks[2][count]]}

@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from tests.core.engine.simulation.busy import BusyMixedWorld, BusyWorld
 from tests.core.engine.simulation.diverged import DivergedWorld
 from tests.core.engine.simulation.mixed import MixedWorld
 from tests.core.engine.simulation.world import simulate
@@ -13,6 +14,8 @@ pytestmark = pytest.mark.computes
 SEEDS = range(100)
 """One range for all mutants, because any change of the engine changes what a single seed does."""
 MIXED_SEEDS = range(110, 122)
+BUSY_SEEDS = range(6)
+BUSY_MIXED_SEEDS = range(11, 15)
 DIVERGED_SEEDS = range(16)
 DIVERGENCES = (
     "lawful",
@@ -101,6 +104,20 @@ def test_engines_keep_their_promises():
 def test_engines_of_the_last_release_and_of_today_work_together():
     seen = sum((simulate(seed, MixedWorld).seen for seed in MIXED_SEEDS), Counter())
     assert [name for name in MIXTURES if not seen[name]] == []
+
+
+def test_engines_keep_their_promises_while_accepts_are_batched():
+    seen = sum((simulate(seed, BusyWorld).seen for seed in BUSY_SEEDS), Counter())
+    assert seen["merged Accept"] > 100
+    assert seen["leader of a merged Accept"] > len(BUSY_SEEDS), "batching survives elections"
+    faults = "crash", "close", "pause", "hanging disk", "message lost", "message cut off"
+    if missing := [name for name in (*faults, "hand-over: done", "change: done") if not seen[name]]:
+        raise LookupError(f"no seed has shown {missing}")
+
+
+def test_engines_of_the_last_release_follow_a_leader_that_batches():
+    seen = sum((simulate(seed, BusyMixedWorld).seen for seed in BUSY_MIXED_SEEDS), Counter())
+    assert seen["merged Accept for the last release"]
 
 
 @pytest.mark.full

@@ -40,7 +40,7 @@ from trex_paxos.core.metadata.commands import (
     encode_command,
     encode_question,
 )
-from trex_paxos.core.paxos import vote_gate
+from trex_paxos.core.paxos import accept_batching, vote_gate
 from trex_paxos.core.paxos.invariants import InvariantViolation
 from trex_paxos.core.paxos.state import (
     Candidate,
@@ -95,7 +95,6 @@ from trex_paxos.voters.net.clients import CONNECTIONS_MAX, ClientConnection
 from trex_paxos.voters.net.frame_server import IDLE_S_MIN
 from trex_paxos.voters.net.multicast import multicast_receiver, multicast_sender
 from trex_paxos.voters.server import (
-    accept_batching,
     checks,
     publisher,
     read_queue,

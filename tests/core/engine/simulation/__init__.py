@@ -4,6 +4,5 @@
 ``disk`` and the ``network``. The ``admin`` changes the voters. The ``judge`` sees each ``apply`` of
 the machine ``ledger``, and each answer. ``loaded`` puts engines through an overload.
 In ``mixed``, some starts run the last release. In ``careless``, the user makes a mistake.
-In ``diverged``,
-some voters have a wrong state.
+In ``diverged``, some voters have a wrong state. In ``busy``, the leader batches its Accepts.
 """

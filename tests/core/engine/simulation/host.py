@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 from tests.core.engine.simulation.disk import Disk
 from tests.core.engine.simulation.judge import Request, is_outvoted
-from tests.core.engine.simulation.options import MOMENTS_PER_TICK
 from trex_paxos.engine import RECORD_BYTES_MAX, Engine, EngineAnswer, EngineWrite
 
 if TYPE_CHECKING:
@@ -101,7 +100,7 @@ class Host:
             self._start()
             if world.options.echo_rate:
                 world.network.echo(self.voter, 40, "message for an earlier start")
-        if (world.now + self.voter) % MOMENTS_PER_TICK == 0 and self._feels_like_it():
+        if (world.now + self.voter) % world.moments_per_tick == 0 and self._feels_like_it():
             self.engine.tick()
             self._has_news = True
         self._do_chores()

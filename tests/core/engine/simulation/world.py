@@ -31,6 +31,7 @@ SAVE_MOMENTS = 97
 
 class World:
     host_kind = Host
+    moments_per_tick = MOMENTS_PER_TICK
     has_deploys = True
     """Whether the run has closes, strict starts, changed code and local reads."""
 
@@ -277,7 +278,7 @@ class World:
         return [self.hosts[voter] for voter in sorted(self.admin.voters)]
 
     def _wait_for(self, what: str, is_reached: Callable[[], bool]) -> None:
-        for _ in range(PROGRESS_TICKS * MOMENTS_PER_TICK):
+        for _ in range(PROGRESS_TICKS * self.moments_per_tick):
             self._pass_moment()
             if is_reached():
                 return
@@ -316,7 +317,7 @@ class World:
             assert not failed, f"in the calm: {failed}"
 
     def _check_rest(self) -> None:
-        for _ in range(2 * node.PERIOD_TICKS * MOMENTS_PER_TICK):  # the engines compare hashes
+        for _ in range(2 * node.PERIOD_TICKS * self.moments_per_tick):  # the engines compare hashes
             self._pass_moment()
         results = len(IDS) * (200 + 2 * sessions.SESSION_RESULT_BYTES_MAX)
         snapshot = self.options.state_bytes + results

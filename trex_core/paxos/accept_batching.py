@@ -16,7 +16,7 @@ learn of new commits only once per tick, and processing those commits does not d
 
 This is safe: any network may delay messages, a merged Accept proposes the same values in the same
 slots under the same ballot, and an old tip stays true. The module uses no sockets and no clock:
-callers pass in the time.
+callers pass in the time. The voter and the engine share it.
 """
 
 from __future__ import annotations
@@ -41,10 +41,14 @@ BUSY_S: Final = 0.020
 
 class AcceptBatcher:
     """Passes a leader's messages on to ``send`` in order, and holds back Accepts for the followers
-    that a commit does not need. Call :meth:`flush` at each tick."""
+    that a commit does not need, with up to ``bytes_max`` of values. Call :meth:`flush` at each
+    tick."""
 
-    def __init__(self, send: Callable[[int, PeerMessage], None]) -> None:
+    def __init__(
+        self, send: Callable[[int, PeerMessage], None], bytes_max: int = RUN_BYTES_MAX
+    ) -> None:
         self._send = send
+        self._bytes_max = bytes_max
         self._ballot = NO_BALLOT
         self._needed: tuple[int, ...] = ()
         """The voters whose votes decided the latest commit, which was under ``_ballot``."""
@@ -98,7 +102,7 @@ class AcceptBatcher:
             and accept.ballot == self._ballot
             and now_s < self._busy_until_s
             and self._slots <= RUN_SLOTS_MAX
-            and self._bytes <= RUN_BYTES_MAX
+            and self._bytes <= self._bytes_max
         )
         self._busy_until_s = now_s + BUSY_S
         if not self._may_hold:

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from trex_paxos.core.paxos.accept_batching import BUSY_S, AcceptBatcher
 from trex_paxos.core.paxos.state import Flight
 from trex_paxos.core.wire.messages import (
     RUN_BYTES_MAX,
@@ -17,7 +18,6 @@ from trex_paxos.core.wire.messages import (
     Heartbeat,
     Tip,
 )
-from trex_paxos.voters.server.accept_batching import BUSY_S, AcceptBatcher
 
 BALLOT, NEXT = Ballot(0, 1, 1), Ballot(0, 2, 1)
 

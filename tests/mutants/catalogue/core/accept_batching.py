@@ -1,0 +1,165 @@
+"""Mutants of the batching of Accepts, and of the engine's use of it."""
+
+from tests.mutants.tree import one
+
+ACCEPT_BATCHING = "trex_core/paxos/accept_batching.py"
+NODE = "trex_core/engine/node.py"
+LEADING = "trex_core/engine/leading.py"
+_BATCHER = "core/paxos/test_accept_batching.py::test_"
+_ENGINE = "core/engine/test_batching.py::test_"
+_SEEDS = "core/engine/test_simulation.py::test_"
+
+MUTANTS = (
+    one(
+        "merged-over-a-gap",
+        "a value keeps its slot",
+        ACCEPT_BATCHING,
+        "if held and not _continues(held[-1], message):",
+        "if False:",
+        _BATCHER + "no_value_changes_its_slot_or_ballot_in_any_order_of_sends",
+    ),
+    one(
+        "merged-what-was-held-is-lost",
+        "a follower that becomes needed gets what was held",
+        ACCEPT_BATCHING,
+        "message = merged([*self._held.pop(to), message])",
+        "del self._held[to]",
+        _BATCHER + "no_value_changes_its_slot_or_ballot_in_any_order_of_sends",
+    ),
+    one(
+        "merged-after-the-heartbeat",
+        "messages keep their order",
+        ACCEPT_BATCHING,
+        "elif to in self._held:",
+        "elif False:",
+        _BATCHER + "a_heartbeat_does_not_overtake",
+    ),
+    one(
+        "leader-is-busy-for-ever",
+        "followers hear of the last commit soon",
+        ACCEPT_BATCHING,
+        "return self._may_hold and now_s < self._busy_until_s",
+        "return self._may_hold",
+        _BATCHER + "a_leader_is_busy_only_while_accepts_follow_each_other",
+    ),
+    one(
+        "old-tip-for-ever",
+        "needed followers learn what is fixed once a tick",
+        ACCEPT_BATCHING,
+        "        self._tip = None\n",
+        "",
+        _BATCHER + "needed_followers_get_a_newer_tip_once_a_tick",
+    ),
+    one(
+        "engine-batch-is-absent",
+        "a spare follower gets one Accept a tick",
+        NODE,
+        "elif may_hold:",
+        "elif False:",
+        _ENGINE + "a_spare_follower_gets_one_accept_and_sends_one_vote_for_each_tick",
+    ),
+    one(
+        "engine-batch-knows-no-quorum",
+        "the simulation covers batches",
+        NODE,
+        "self._batcher.decided(leader, event.sender)",
+        "pass",
+        _SEEDS + "engines_keep_their_promises_while_accepts_are_batched",
+    ),
+    one(
+        "engine-batch-spares-the-deciding-voter",
+        "a commit waits for no batch",
+        NODE,
+        "decided(leader, event.sender)",
+        "decided(leader, self._me.sender)",
+        _ENGINE + "no_request_waits_for_a_tick_in_any_mix_of_callers",
+    ),
+    one(
+        "engine-batch-outlasts-the-tick",
+        "a lost follower delays one commit, until the next tick",
+        NODE,
+        "self._batcher.flush()\n        self._step(Tick())",
+        "self._step(Tick())",
+        _ENGINE + "the_loss_of_followers_delays_one_commit_by_less_than_a_heartbeat",
+    ),
+    one(
+        "engine-batch-clock-stands-still",
+        "only a busy leader holds Accepts",
+        NODE,
+        "self._gate.state.tick * BATCHER_TICK_S",
+        "0.0",
+        _ENGINE + "commands_that_are_two_ticks_apart_are_not_held",
+    ),
+    one(
+        "engine-batch-fills-the-window",
+        "S3: held Accepts delay no read",
+        NODE,
+        "AcceptBatcher(self._outbox.send, HELD_BYTES_MAX)",
+        "AcceptBatcher(self._outbox.send)",
+        _ENGINE + "a_read_at_a_follower_does_not_wait",
+    ),
+    one(
+        "engine-batch-is-overtaken",
+        "Accepts keep their order when batching stops",
+        NODE,
+        "not delayed either.\n                self._batcher.flush()\n",
+        "not delayed either.\n",
+        _ENGINE + "a_command_at_a_follower_does_not_wait",
+    ),
+    one(
+        "engine-batch-follows-the-probe",
+        "S2: the reply to a probe follows all earlier Accepts",
+        NODE,
+        "or are lost.\n        self._batcher.flush()\n",
+        "or are lost.\n",
+        _ENGINE + "the_reply_to_a_probe_does_not_overtake_held_accepts",
+    ),
+    one(
+        "engine-batch-is-lost-at-a-close",
+        "a closing leader sends what it has held",
+        NODE,
+        "            self._step(Beat())\n",
+        "",
+        _ENGINE + "a_leader_that_closes_sends_what_it_has_held_back",
+    ),
+    one(
+        "engine-batch-close-sends-to-itself",
+        "no envelope is for its sender",
+        NODE,
+        "self._outbox.waiting.pop(self._me.sender, None)",
+        "pass",
+        _ENGINE + "a_closing_leader_sends_nothing_to_itself",
+    ),
+    one(
+        "engine-batch-holds-a-forwarded-command",
+        "a follower gets its own command at once",
+        LEADING,
+        "if self._awaited:",
+        "if False:",
+        _ENGINE + "a_command_at_a_follower_does_not_wait_if_the_next_accept_announces_its_commit",
+    ),
+    one(
+        "engine-batch-holds-the-news",
+        "a follower learns at once that its command is committed",
+        ACCEPT_BATCHING,
+        "            and _continues(before, accept)\n",
+        "",
+        _ENGINE + "a_command_at_a_follower_does_not_wait_if_the_next_accept_announces_its_commit",
+    ),
+    one(
+        "engine-batch-holds-queued-accepts",
+        "an Accept that has waited for a window is not held",
+        NODE,
+        "may_hold and type(event) is Propose",
+        "may_hold",
+        _ENGINE + "a_command_at_a_follower_does_not_wait_once_its_window_has_opened",
+    ),
+    one(
+        "engine-batch-between-sites",
+        "overlapping proposals are not held",
+        LEADING,
+        "return self._round_trip_ticks < FAR_TICKS",
+        "return True",
+        "core/engine/test_pacing.py::test_between_sites_many_commands_still_share_proposals",
+    ),
+)
