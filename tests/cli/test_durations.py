@@ -50,6 +50,18 @@ def test_a_wrong_duration_is_a_usage_error(ttl, why):
     assert ran.code == 2 and "--ttl" in ran.err and why in ran.err
 
 
+@pytest.mark.parametrize(
+    ("line", "why"),
+    [
+        ("cert issue a --role reader --days 36h", "'36h' is 1.5d"),
+        ("ring create a --prefix a/ --remove-after 1500ms", "'1500ms' is 1.5s"),
+    ],
+)
+def test_a_duration_that_must_be_whole_is_shown_in_the_options_unit(line, why):
+    ran = Ran(*line.split())
+    assert ran.code == 2 and why in ran.err and "whole number" in ran.err
+
+
 def test_exactly_the_numbers_whose_help_names_a_time_take_units():
     def parameters(command):
         yield from command.params

@@ -31,9 +31,12 @@ def accept_units(parameter: Any, refusal: type[Exception]) -> None:  # noqa: ANN
     def process_duration(ctx: Any, value: object) -> object:  # noqa: ANN401 - likewise
         if isinstance(value, str) and not _is_number(value):
             try:
-                value = f"{seconds_in(value) / UNITS_S[unit]:.15g}"
+                number = f"{seconds_in(value) / UNITS_S[unit]:.15g}"
             except ValueError as error:
                 raise refusal(str(error)) from None
+            if not is_float and not number.isdigit():
+                raise refusal(f"{value!r} is {number}{unit}, but it must be a whole number")
+            value = number
         return process(ctx, value)
 
     parameter.process_value = process_duration
