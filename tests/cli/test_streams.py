@@ -72,7 +72,8 @@ def test_a_backup_and_a_seed_go_through_pipes(tmp_path, monkeypatch, left):
         for name in ("-", "link"):
             saved = trex("snapshot", "save", name, text=False)
             assert saved.returncode == 0 and b"cluster id" in saved.stderr, saved.stderr
-            assert Ran("snapshot", "verify", "-", "--json", stdin=saved.stdout).rows[0]["keys"] == 1
+            (found,) = Ran("snapshot", "verify", "-", "--json", stdin=saved.stdout).rows
+            assert found["keys"] == 2  # with the ring's setting
         assert trex("snapshot", "save", "-", stdout=left).returncode == BROKEN
     salvage = [BIN / "trex-voter", "salvage", "--id", "1", "--out", "-"]
     salvaged = subprocess.run(salvage, capture_output=True, timeout=120, check=True)
