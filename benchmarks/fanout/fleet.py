@@ -1,15 +1,4 @@
-"""The voters, the hosts of the followers and of the operator, and the firewalls between them.
-
-The advice in docs/install.md rests on these single runs on one machine with two cores. They show
-the busiest voter's bandwidth and the slowest listener's delay.
-
-    stream      listeners         voters  writes/s  MB/s  delay  delay after a burst
-    multicast   100               3       1         0.02  0.1 s  4 s (500 writes)
-    relays      300               3       1         0.6   0.4 s  8 s (500 writes)
-    no relays   300               3       1         0.9   0.4 s  9 s (500 writes)
-    no relays   333, most lean    1       20        5.9   0.3 s  9 s (5,000 writes)
-    no relays   1,000, most lean  1       20        15    0.5 s  29 s (5,000 writes)
-"""
+"""The voters, the hosts of the followers and of the operator, and the firewalls between them."""
 
 from __future__ import annotations
 

@@ -161,9 +161,10 @@ class Engine:
     def close(self) -> None:
         """Stop the engine and take a final snapshot, so that the next startup replays no commands.
 
-        Keep calling :meth:`take_work` and :meth:`stored` until there are no more writes. Nothing is
-        lost if you stop before that. Pending requests are answered as if by :meth:`give_up`, new
-        requests raise :class:`Unavailable`, and ticks and messages are ignored.
+        Keep calling :meth:`take_work` and :meth:`stored` until there are no more writes, and send
+        any last messages that it returns. Nothing is lost if you stop before that. Pending requests
+        are answered as if by :meth:`give_up`, new requests raise :class:`Unavailable`, and ticks
+        and incoming messages are ignored.
 
         No snapshot is taken if no command has run since the previous snapshot, or if the machine
         raises an exception, which ``status().snapshot_error`` then reports.
