@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import fcntl
 import time
-from collections.abc import Callable, Collection, Iterable, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
@@ -32,6 +32,7 @@ from trex_paxos.core.replica import Capture
 from trex_paxos.core.seed import Seed, decode_seed, slot_of_clock
 from trex_paxos.core.snapshot import SnapshotError
 from trex_paxos.core.wire.crypto import Signer
+from trex_paxos.core.wire.messages import Eras
 from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.system.durable import write_whole
 from trex_paxos.runtime.system.files import read_file
@@ -46,7 +47,7 @@ from trex_paxos.voters.server.recoveries import kept_path
 from trex_paxos.voters.server.startup import refuse_fenced
 from trex_paxos.voters.storage.journal import format_journal
 from trex_paxos.voters.storage.machine_file import write_machine
-from trex_paxos.voters.storage.segments import SEGMENT_SUFFIX
+from trex_paxos.voters.storage.segments import SEGMENT_SUFFIX, JournalError
 from trex_paxos.voters.storage.snapshots import Snapshots, snapshot_name
 
 ANSWER_S: Final = 5.0
@@ -123,7 +124,13 @@ def recover(
     :class:`ConfigError` with the reason for a refusal, and what ``salvage`` raises."""
     held = Credentials(credentials, cluster.cluster_id_bytes)
     _require(why_not_voter(held.grant, voter))
-    refuse_fenced(paths.directory)
+    try:
+        refuse_fenced(paths.directory)
+    except JournalError as error:
+        raise ConfigError(
+            f"{error}. If no majority is left, save this disk's data with `trex-voter salvage`, "
+            "and move its files aside. Then recover any voter, and add the saved file with --seed"
+        ) from error
     with ExitStack() as locks:
         locks.enter_context(stopped(paths.journal, fcntl.LOCK_EX))
         own, data, time_ms = _own_data(cluster, voter, paths, wanted.warn)
@@ -136,7 +143,8 @@ def recover(
         slot, silent = _ask_all(cluster, voter, credentials, own, sources, wanted)
         replica = first_life(sources.merged, wanted.machine, wanted.warn, wanted.judge)
         assert replica.eras is not None, "a source without voters has no data"
-        _require(recovery.why_not_listed(replica.eras, cluster.voter_ids, wanted.lost))
+        for eras in (replica.eras, *_eras_before(paths.directory, sources)):
+            _require(recovery.why_not_listed(eras, cluster.voter_ids, wanted.lost))
         name = machine_name(replica)
         revoked = _revoked(paths, sources, name, wanted)
         capture, rules_off = replica.capture(), list[str]()
@@ -170,6 +178,21 @@ def recover(
         pieces = recovery.recovered(capture, slot, sources, seat).encode()
         Snapshots(paths.snapshots).save(slot, pieces)
         return outcome
+
+
+def _eras_before(directory: Path, sources: Sources) -> Iterator[Eras]:
+    """If the data is a dormant recovery, which names only one voter: the voters according to each
+    source or saved file that has all of that data. Older ones may name a voter that was removed."""
+    if not is_dormant(recovery.eras_in(sources.merged.newest)):
+        return
+    seeds = list(sources.seeds)
+    for path in matching(directory, "before-recovery-*.backup"):
+        with suppress(OSError, SnapshotError):  # a damaged file must not block a recovery
+            seeds.append(decode_seed(str(path), read_seed_file(path)))
+    for seed in seeds:
+        alone = recovery.sources_of(seed, ())
+        if alone and alone.had >= sources.had and (eras := recovery.eras_in(seed)):
+            yield eras
 
 
 def _keep(directory: Path, own: Seed, data: bytes, sources: Sources) -> None:

@@ -12,7 +12,13 @@ from repair.ssh import take_step
 
 
 def format_voter(cluster: ClusterFile, voter: Voter) -> None:
-    """Set aside whatever the voter had before, and format it."""
+    """Set aside whatever the voter had before, format it, and give it the cluster file."""
+    format_disk(cluster, voter)
+    uploads.upload(voter.host, cluster)  # last: it shows `switch_over` that the machine is done
+
+
+def format_disk(cluster: ClusterFile, voter: Voter) -> None:
+    """As :func:`format_voter`, but the machine keeps the cluster file that it has."""
     host, has_seed = voter.host, exists(files.LIFE_SEED)
     server.install_if_needed(host)
     say(f"Formatting voter {voter.id} on {host}.")
@@ -21,4 +27,3 @@ def format_voter(cluster: ClusterFile, voter: Voter) -> None:
     take_step(host, steps.clear_voter, **which, neighbours=neighbours)
     uploads.upload(host, None, [Delivery.of(voter)], with_seed=has_seed)
     take_step(host, steps.format_voter, **which, has_seed=has_seed)
-    uploads.upload(host, cluster)  # last, because it shows `switch_over` that the machine is done

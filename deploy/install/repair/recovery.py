@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 import tempfile
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -29,7 +30,7 @@ from repair import (
 )
 from repair.cluster_file import ClusterFile, Voter
 from repair.console import RepairError, refuse_unless_confirmed, say, to_do
-from repair.formatting import format_voter
+from repair.formatting import format_disk
 from repair.on_server.aside import dated_name
 
 WORKS: Final = (
@@ -109,6 +110,22 @@ class _Recovery:
         say("The cluster was working, so no data was changed." if status.works else "Recovered.")
 
     def _status(self) -> trex.Status:
+        """The cluster's status. `trex status` also fails for a fault of the operator's credentials,
+        file or network, so it shows an outage only if it fails on the voters' machines too."""
+        if (status := self._own_status()).works:
+            return status
+        voters = self._machines_of_ours()
+        with ThreadPoolExecutor() as pool:
+            answers = list(pool.map(server.finds_cluster_working, voters))
+        if any(answers) and not (status := self._own_status()).works:  # it may just have come back
+            raise RepairError(
+                f"{status.error}\nThe cluster works according to {voters[answers.index(True)].host}"
+                ", so no data was changed. But `trex status` fails on this machine. Check your "
+                "credentials, cluster file and network with `trex doctor`.".lstrip()
+            )
+        return status
+
+    def _own_status(self) -> trex.Status:
         """What the voters report at their old addresses, or else at their new ones."""
         status = trex.status()
         return status if status.works or not self._moved_away else trex.status(self._config)
@@ -143,8 +160,7 @@ class _Recovery:
 
     def _recover(self) -> trex.Status:
         """Prepare a dormant recovery, unless the cluster turns out to work. Returns its status."""
-        reachable = (each for each in self._moved_away if ssh.is_reachable(each.host))
-        disks = [each for each in (*self._voters, *reachable) if self._is_ours(each)]
+        disks = self._machines_of_ours()
         for voter in disks:
             self._start_if_it_has_data(voter)
         if (status := self._status()).works:
@@ -158,18 +174,19 @@ class _Recovery:
         if not seeds:
             raise RepairError("No voter has any data. Name a backup: restore_backup FILE")
 
-        self._update(chosen)
+        self._prepare(chosen)
         server.stop_voter(chosen.id, chosen.host, disables=False)
         try:
-            uploads.recover(chosen, seeds, accepts_loss=False)
+            uploads.recover(self._new, chosen, seeds, accepts_loss=False)
             if not self._request.accepts_loss:
                 _ask()
                 if (status := self._status()).works:  # the voters are back, or a colleague was here
                     return status
             if not found:
                 keys.replace_at_once()
-                self._update(chosen)
-            uploads.recover(chosen, seeds, accepts_loss=True)
+                uploads.upload(chosen.host, None, [machines.Delivery.of(chosen)])
+            uploads.recover(self._new, chosen, seeds, accepts_loss=True)
+            uploads.upload(chosen.host, self._new)
         finally:
             self._start_if_it_has_data(chosen)
         to_do(f"Once you are sure of the result, delete {directory}, and old-* on the voters.")
@@ -193,6 +210,11 @@ class _Recovery:
         if ranked[0].id in seeds:
             say(f"If you repeat this command, use recover_majority {seeds[ranked[0].id].path}")
         return ranked[0]
+
+    def _machines_of_ours(self) -> list[Voter]:
+        """The voters on each old or new machine that ssh reaches, unless another cluster has it."""
+        reachable = (each for each in self._moved_away if ssh.is_reachable(each.host))
+        return [each for each in (*self._voters, *reachable) if self._is_ours(each)]
 
     def _is_ours(self, voter: Voter) -> bool:
         return server.owner_of(voter.host).id in ("", self._old.id)
@@ -225,19 +247,21 @@ class _Recovery:
         finally:
             self._start_if_it_has_data(voter)
 
-    def _update(self, voter: Voter) -> None:
-        """Give a voter its files, and an empty journal if it has lost its own."""
+    def _prepare(self, voter: Voter) -> None:
+        """Give a voter its credentials, and an empty journal if it has lost its own."""
         server.install_if_needed(voter.host, command="recover")  # 0.14.0 knows no dormancy
         if self._is_lost(voter):
-            format_voter(self._new, voter)
+            format_disk(self._new, voter)
         else:
-            sending.update(voter.host, self._new, [machines.Delivery.of(voter)])
+            sending.require_same_directories(voter.host, self._new)
+            uploads.upload(voter.host, None, [machines.Delivery.of(voter)])
 
     def _add(self, voters: Sequence[Voter]) -> None:
         rings.take_from(self._voters)
         checks.require_credentials(voters)
         for voter in voters:
-            self._update(voter)
+            self._prepare(voter)
+            uploads.upload(voter.host, self._new)
             server.start_voter(voter, restarts=True)
         deadline = ("--deadline", trex.CHANGE_DEADLINE_S)
         trex.run(

@@ -47,6 +47,13 @@ def send_everywhere(cluster: ClusterFile) -> None:
 
 def update(host: str, cluster: ClusterFile, deliveries: Sequence[Delivery]) -> None:
     """Send ``host`` its files, unless that would separate a voter from its data."""
+    require_same_directories(host, cluster)
+    say(f"Sending the cluster file and credentials to {host}.")
+    uploads.upload(host, cluster, deliveries)
+
+
+def require_same_directories(host: str, cluster: ClusterFile) -> None:
+    """Stop if ``cluster`` would separate a voter on ``host`` from its data."""
     for voter in (each for each in cluster.voters.values() if each.host == host):
         step = journal.journal_elsewhere
         if path := ssh.take_step(host, step, text=cluster.text, voter=voter.id):
@@ -55,8 +62,6 @@ def update(host: str, cluster: ClusterFile, deliveries: Sequence[Delivery]) -> N
                 f"other directories. Nothing was sent to {host}. Copy the voter's `directory` and "
                 f"`journal_directory` from {ETC}/cluster.toml on that machine."
             )
-    say(f"Sending the cluster file and credentials to {host}.")
-    uploads.upload(host, cluster, deliveries)
 
 
 def switch_over(hosts: Sequence[str], old: Path | None) -> None:

@@ -147,6 +147,12 @@ def salvage(cluster: ClusterFile, voter: Voter, target: Path) -> bool:
     return True
 
 
+def finds_cluster_working(voter: Voter) -> bool:
+    """True if the cluster works, as seen from a voter's machine and with that machine's files."""
+    step, deadline_s = voter_steps.cluster_works, trex.STATUS_DEADLINE_S
+    return bool(take_step(voter.host, step, voter=voter.id, deadline_s=deadline_s))
+
+
 def start_voter(voter: Voter, *, restarts: bool = False) -> None:
     """Start a voter, now and at every boot."""
     say(f"Starting voter {voter.id} on {voter.host}.")

@@ -65,8 +65,11 @@ def upload(
     _transfer(host, delivery.receive, sent, keys=keys)
 
 
-def recover(voter: Voter, seeds: Sequence[trex.Snapshot], *, accepts_loss: bool) -> None:
-    """Run ``trex-voter recover`` on a stopped voter. Without ``accepts_loss``, it is a dry run."""
+def recover(
+    cluster: ClusterFile, voter: Voter, seeds: Sequence[trex.Snapshot], *, accepts_loss: bool
+) -> None:
+    """Run ``trex-voter recover`` on a stopped voter, whose machine does not keep ``cluster``.
+    Without ``accepts_loss``, it is a dry run."""
     revoked = revoked_text(rings.authority().revoked()).encode()
     sent = [_File(f"{voter_steps.SEEDS}/revoked.json", "trex", 0o600, revoked)]
     for place, seed in enumerate(seeds, 1):
@@ -74,7 +77,7 @@ def recover(voter: Voter, seeds: Sequence[trex.Snapshot], *, accepts_loss: bool)
         sent.append(_File(name, "trex", 0o600, seed.path.read_bytes()))
     dates_s = [seed.path.stat().st_mtime for seed in seeds]
     arguments = {"dates_s": dates_s, "voter": voter.id, "accepts_loss": accepts_loss}
-    _transfer(voter.host, voter_steps.recover, sent, **arguments)
+    _transfer(voter.host, voter_steps.recover, sent, text=cluster.text, **arguments)
 
 
 def _transfer(host: str, step: ssh.Step, sent: Sequence[_File], **arguments: object) -> None:

@@ -126,8 +126,10 @@ class Kubectl:
         if options[0].startswith("deploy/"):
             return shlex.join(self.cluster.inside(options[0].partition("/")[2], command)) + redirect
         pod, *container = (each for each in options if each != "-i")
-        assert container == ["-c", "format"], words
-        if pod not in self.held:
+        if container == ["-c", "voter"] and self.cluster.pods[pod].running:
+            return shlex.join(self.cluster.inside(pod, command)) + redirect
+        assert container in (["-c", "format"], ["-c", "voter"]), words
+        if "voter" in container or pod not in self.held:
             return "echo 'container not found' >&2; exit 1"
         return shlex.join(self.cluster.inside(pod, command, "initContainers")) + redirect
 

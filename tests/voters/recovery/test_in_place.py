@@ -7,6 +7,7 @@ import logging
 import shutil
 
 import pytest
+from msgspec.structs import replace
 
 from tests.helpers.credentials import folder
 from tests.voters.adder import Adder
@@ -22,7 +23,7 @@ from trex_paxos.voters.recovery import in_place
 from trex_paxos.voters.recovery.restore import MachineNeeded
 from trex_paxos.voters.recovery.salvage import read_disk
 from trex_paxos.voters.server import recoveries
-from trex_paxos.voters.server.startup import directories, format_voter
+from trex_paxos.voters.server.startup import directories, fence, format_voter
 from trex_paxos.voters.storage.reader import Cursor, Files
 from trex_paxos.voters.storage.segments import JournalError
 from trex_paxos.voters.storage.snapshots import Snapshots
@@ -49,9 +50,12 @@ class Site(Here):
         async with self.admin() as client:
             return await client.change_voters(add=places, deadline_s=SOON_S)
 
-    def backup(self, voter):
+    def salvage(self, voter):
         pieces, _ = read_disk(self.cluster, voter, directories(self.path(voter)))
-        seed = decode_seed("backup", b"".join(pieces))
+        return decode_seed(f"voter-{voter}.seed", b"".join(pieces))
+
+    def backup(self, voter):
+        seed = self.salvage(voter)
         return type(seed)(seed.name, seed.snapshot)
 
     def wipe(self, voter):
@@ -154,6 +158,45 @@ async def test_going_back_keeps_the_revocations_and_the_data_of_the_disk(site):
     await site.start(2)
     assert "lost" not in site.keys(2) and revoked_in(site.keys(2)[REVOKED_KEY]) == {"abc"}
     await site.until(lambda: site.running[2].status().given_up)
+
+
+@pytest.mark.parametrize("source", ["disk", "seed"])
+async def test_a_repeated_recovery_refuses_a_cluster_file_that_omits_a_voter(site, source):
+    seeds = [site.backup(2)] if source == "seed" else []
+    await site.recover(1, *seeds)
+    site.cluster = replace(site.cluster, voters=site.cluster.voters[:2])
+    with pytest.raises(ConfigError, match="--lost 3"):
+        await site.recover(1, *seeds)
+    assert (await site.recover(1, *seeds, lost=[3])).written
+
+
+async def test_older_data_does_not_decide_which_voters_a_repeated_recovery_needs(site):
+    await site.start(2, 3)
+    async with site.admin() as client:
+        await client.change_voters(remove=[1], deadline_s=SOON_S)
+    await site.put("later")
+    await site.stop(2)
+    await site.stop(3)
+    older = site.backup(1)
+    site.cluster = replace(site.cluster, voters=site.cluster.voters[1:])
+    for _ in range(2):
+        assert (await site.recover(2, older)).written
+
+
+@pytest.mark.parametrize("fenced", [(2, 3), (1, 2, 3)])
+async def test_a_fenced_majority_is_recovered_from_its_salvaged_disks(site, fenced):
+    for voter in fenced:
+        fence(site.path(voter), "the disk was rolled back")
+    with pytest.raises(ConfigError, match=r"rolled back.*trex-voter salvage.*--seed"):
+        await site.recover(2)
+    seeds = [site.salvage(voter) for voter in fenced]
+    for voter in fenced:
+        site.wipe(voter)
+    await site.recover(1, *seeds)
+    await site.start()
+    assert (await site.add(2, 3)).now.voters == (1, 2, 3)
+    await site.put("later")
+    assert {"kept", "lost", "later"} <= set(site.keys(3))
 
 
 async def test_the_voter_cannot_start_until_the_recovery_is_written(site, monkeypatch):

@@ -22,6 +22,7 @@ from repair.on_server.journal import examine, is_installed, journal_elsewhere, s
 from repair.on_server.reply import write_reply
 from repair.on_server.voter import (
     clear_voter,
+    cluster_works,
     enabled_voters,
     format_voter,
     recover,
@@ -36,6 +37,7 @@ HAS_TERMINAL: Final = 5
 
 _Steps = tuple[Callable[..., object], ...]
 _READING: Final[_Steps] = (
+    cluster_works,
     date_of,
     enabled_voters,
     examine,

@@ -11,7 +11,7 @@ from typing import Any, Final
 from repair.on_server.aside import contents, dated_name, empty, is_mount_point
 from repair.on_server.delivery import receive
 from repair.on_server.host import DATA, ETC, UNITS, StepError, enabled, run, say, sync
-from repair.on_server.journal import VOTER, as_file, directories, is_running
+from repair.on_server.journal import TREX, VOTER, as_file, directories, is_running
 from repair.on_server.paths import exists, is_dir
 
 SEEDS: Final = "recovering"
@@ -21,6 +21,16 @@ SEEDS: Final = "recovering"
 def enabled_voters() -> list[int]:
     """The ids of the voters that start when this server boots."""
     return [int(unit.partition("@")[2].partition(".")[0]) for unit in enabled("trex-voter@")]
+
+
+def cluster_works(voter: int, deadline_s: int) -> bool:
+    """True if ``trex status`` succeeds with this server's cluster file and voter's credentials."""
+    files = (f"--config={ETC}/cluster.toml", f"--credentials={ETC}/credentials/voter-{voter}")
+    command = (TREX, "status", *files, f"--deadline={deadline_s}")
+    try:
+        return subprocess.run(command, capture_output=True, check=False).returncode == 0
+    except OSError:  # TRex is not installed here, or is broken
+        return False
 
 
 def stop_voter(voter: int, disables: bool) -> None:
@@ -70,19 +80,22 @@ def format_voter(text: str, voter: int, has_seed: bool) -> None:
 
 
 def recover(
-    files: list[dict[str, Any]], dates_s: list[float], voter: int, accepts_loss: bool
+    files: list[dict[str, Any]], dates_s: list[float], text: str, voter: int, accepts_loss: bool
 ) -> None:
     """Run ``trex-voter recover`` with ``files``, as :func:`receive` takes them. The first is the
-    list of revoked certificates, and the others are seeds with the dates ``dates_s``."""
+    list of revoked certificates, and the others are seeds with the dates ``dates_s``. ``text`` is
+    the cluster file to use."""
     revoked, *seeds = (ETC / file["path"] for file in files)
-    command = [VOTER, "recover", f"--config={ETC}/cluster.toml", f"--id={voter}"]
+    command = [VOTER, "recover", f"--id={voter}"]
     command += [f"--revoked={revoked}", *(f"--seed={seed}" for seed in seeds)]
     command += ["--accept-loss"] if accepts_loss else []
     try:
         receive(files, [])
         for seed, date_s in zip(seeds, dates_s, strict=True):
             os.utime(seed, (date_s, date_s))
-        ran = subprocess.run(command, capture_output=True, text=True, check=False)
+        with as_file(text) as config:
+            command.append(f"--config={config}")
+            ran = subprocess.run(command, capture_output=True, text=True, check=False)
     finally:
         shutil.rmtree(ETC / SEEDS, ignore_errors=True)
     # A dry run exits with 1 as a refusal does, but only a refusal prints no result.
