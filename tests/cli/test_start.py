@@ -94,6 +94,13 @@ def test_lazy_imports_change_no_output(fake, words, code):
     assert output("") == eager and eager[0] == code
 
 
+def test_a_missing_library_is_not_reported_as_a_missing_key(fake):
+    program = "import sys\nsys.modules['msgspec'] = None\nfrom trex_paxos.commands import trex\n"
+    command = [sys.executable, "-P", "-c", f"{program}trex()", "config", "get", "a"]
+    ran = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert ran.returncode == 70 and "msgspec" in ran.stderr
+
+
 def test_an_agent_with_its_default_folder_loads_only_what_its_file_needs(tmp_path):
     no_alarm = (  # the default folder may be that of a real agent
         "from trex_paxos.agent import failed_start\n"

@@ -139,6 +139,8 @@ def main() -> None:
             exit_if_expected(error)
         except typer.Exit as ended:
             sys.exit(ended.exit_code)
+        except ImportError:
+            pass  # in a broken installation, the classes of the expected errors are missing too
         with printed_as_error():
             sys.excepthook(type(error), error, error.__traceback__)
         sys.exit(CRASHED)
