@@ -5,6 +5,7 @@ Start with ``api``, which has :class:`Client`. The basic requests are in ``base`
 modules build on them. ``blocking`` has the same client for programs that use threads.
 """
 
+import trex_paxos.runtime  # noqa: F401 - on Windows it says what is needed
 lazy from trex_paxos.client.api import Client, connect
 lazy from trex_paxos.client.base import Rows
 lazy from trex_paxos.client.blocking import BlockingClient, connect_blocking
