@@ -137,7 +137,7 @@ def test_a_name_that_would_stop_nobody_is_not_shut_out(trex_cluster, ca, monkeyp
         assert refused.code == 1 and why in refused.err, name
     assert cert("shut-out", "web1.web.example.com", "--undo").code == 1
     assert "trex cert shut-out" in cert("revoke", "web1.web.example.com").err
-    monkeypatch.setattr(trust, "SHUT_OUTS_MAX", 1)
+    monkeypatch.setattr("trex_paxos.cli.commands.trust.SHUT_OUTS_MAX", 1)
     assert "the list is full" in cert("shut-out", "web1.web.example.com").err
     assert "login" in cert("shut-out", "early.web.example.com").err
     assert len(trex_cluster.client().list("trex/shut-out/")) == 1
@@ -222,7 +222,7 @@ def test_the_order_of_rules_is_told_and_their_number_is_limited(trex_cluster, ca
     assert listed == [*((name, "on") for name in "dabc"), ("e", "unreadable")]
     assert "'e' admits nobody" in cert("rules").err
     assert "'b' (*.web.example.com) may still admit" in cert("trust", "d", "--remove").err
-    monkeypatch.setattr(trust, "RULES_MAX", 5)
+    monkeypatch.setattr("trex_paxos.cli.commands.trust.RULES_MAX", 5)
     assert "at most 5" in rule("f", "f").err
     assert rule("e", "e").code == 0
     for words in (["--confirm", "--remove"], [], ["--ca", ca, "--follow"], WEB):

@@ -7,6 +7,7 @@ buffer, usually through the traceback of an exception, acts like a leak.
 import asyncio
 import gc
 import sys
+import threading
 import tracemalloc
 from contextlib import closing, contextmanager, suppress
 
@@ -72,10 +73,14 @@ async def test_a_cycle_is_noticed():
 
 @pytest.mark.parametrize("way", [call_in_thread, in_daemon_executor, in_workers])
 async def test_a_failure_in_a_thread(way):
+    before = set(threading.enumerate())
     with no_buffer_in_a_cycle():
         for _ in range(5):
             with suppress(LookupError):
                 await way(fail)
+        for thread in set(threading.enumerate()) - before:
+            if thread.name == "trex-aside":  # until it exits, it still refers to the error
+                thread.join()
 
 
 async def test_a_cancelled_call_in_a_thread():

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.trex(voters=3, deadline_s=99)
 
 def test_the_plugin_has_imported_next_to_nothing():
     loaded = {name.removeprefix("trex_paxos") for name in sys.modules if "trex_paxos" in name}
-    assert loaded == {"", ".lazy", ".moved", ".version", ".testing", ".testing.plugin"}
+    assert loaded == {"", ".moved", ".version", ".testing", ".testing.plugin"}
     assert not {"anyio", "asyncio", "cryptography", "msgspec"} & set(sys.modules)
 
 @pytest.mark.parametrize("again", range(2))

@@ -185,6 +185,7 @@ async def test_a_change_of_voters_names_the_command_and_takes_no_voter_of_anothe
         leader = (await here.leader()).status()
     other = replace(leader, voter=2, machine=METADATA)
     driver = AsyncMock(Driver)
+    driver._admin = driver
     driver.find_leader.return_value = leader
     driver.status_at.side_effect = [Unavailable("it cannot be reached"), other]
     place = [f"{leader.seat.host}:{leader.seat.client_port}"]

@@ -29,6 +29,8 @@ def test_what_0_3_0_wrote_on_3_11_opens_and_is_written_as_a_new_state_is():
 def test_0_3_0_opens_what_is_written_at_level_7(tmp_path):
     (tmp_path / "state").write_bytes(usual.written())
     old = check_out(VERSIONS["0.3.0"], tmp_path / "old")
+    (old / "tests/add_ons").mkdir()
+    (old / "tests/add_ons/service").symlink_to("../service")  # where usual.py looks for its helper
     environment = os.environ | {"PYTHONPATH": f"{old}/src{os.pathsep}{old}"}
     check = sys.executable, "-P", usual.__file__, "--check", tmp_path / "state"
     subprocess.run(check, env=environment, check=True)
