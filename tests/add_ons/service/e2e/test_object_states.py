@@ -123,7 +123,7 @@ for seed in range(40):
 def test_snapshots_of_version_0_2_0_load_as_they_did(tmp_path):
     path = environment_of(check_out(VERSIONS["0.2.0"], tmp_path))["PYTHONPATH"]
     # That release looks for a class's annotations where only older Pythons keep them.
-    reading = tmp_path / "add_ons/service/values/reading.py"
+    reading = tmp_path / "src/trex_paxos/service/values/reading.py"
     old, new = 'vars(cls).get("__annotations__", ())', 'getattr(cls, "__annotations__", ())'
     reading.write_text(reading.read_text().replace(old, new))
     environment = os.environ | {"PYTHONPATH": f"{path}:{ROOT}"}
