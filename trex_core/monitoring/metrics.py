@@ -267,8 +267,8 @@ VOTER: Final = (
     Metric(
         "trex_agent_problem",
         "gauge",
-        "Number of an agent's configuration tables that have a [problem](agent.md#troubleshoot-an-agent), for up "
-        "to 16 agents per problem",
+        "Number of an agent's configuration tables that have a "
+        "[problem](agent.md#troubleshoot-an-agent), for up to 16 agents per problem",
         lambda v, _: {
             (name, each.fault, ", ".join(problem.tables)): problem.total
             for each in v.status.listener_faults
@@ -279,8 +279,8 @@ VOTER: Final = (
     Metric(
         "trex_agent_silent",
         "gauge",
-        "1 for an agent or renderer that has [stopped reporting](agent.md#troubleshoot-an-agent) although it "
-        "should report, for up to 16 of them",
+        "1 for an agent or renderer that has [stopped reporting](agent.md#troubleshoot-an-agent) "
+        "although it should report, for up to 16 of them",
         lambda v, _: {
             name: 1
             for each in v.status.listener_faults

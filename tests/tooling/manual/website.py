@@ -121,10 +121,9 @@ def entries(root: Path, text: str, folder: Path) -> list[dict[str, str]]:
 
 def navigation(root: Path) -> list[dict[str, object]]:
     """The sections of the index, each with the pages that it links to."""
-    sections: list[dict[str, object]] = [{"Contents": str(INDEX)}]
-    for section in (root / INDEX).read_text().split("\n## ")[1:]:
-        sections.append({section.splitlines()[0]: entries(root, section, INDEX.parent)})
-    return sections
+    _, *sections = (root / INDEX).read_text().split("\n## ")
+    listed = ({each.splitlines()[0]: entries(root, each, INDEX.parent)} for each in sections)
+    return [{"Contents": str(INDEX)}, *listed]
 
 
 def build(root: Path = ROOT, place: Path = PLACE) -> subprocess.CompletedProcess[str]:
