@@ -34,10 +34,11 @@ class Site(Here):
         return connect(self.cluster, credentials=folder(self.cluster), deadline_s=SOON_S)
 
     async def put(self, key, value="1"):
-        """Write a key, and wait until all running voters know that it is committed."""
+        """Write a key, and wait until all running voters have applied it."""
         async with self.admin() as client:
             slot = (await client.put(key, value)).slot
-        await self.until(lambda: all(each.state.fixed >= slot for each in self.running.values()))
+        voters = self.running.values()
+        await self.until(lambda: all(each.replica.applied >= slot for each in voters))
 
     async def recover(self, voter, *seeds, revoked=None, accept_loss=True, **options):
         wanted = in_place.Wanted(seeds, {}, revoked, accept_loss=accept_loss, **options)
