@@ -38,6 +38,7 @@ from trex_paxos.client.marked import LINGER_S
 
 MEMBER = ROOT / "deploy" / "member" / "deployment.yaml"
 PRIORITIES = ROOT / "deploy" / "priorities" / "classes.yaml"
+NODE = shutil.which("node")  # a pod's PATH could have an older one
 
 
 @pytest.mark.parametrize("path", [*MANIFESTS, MEMBER, PRIORITIES], ids=lambda path: path.stem)
@@ -112,13 +113,13 @@ def test_the_admin_pod_and_the_listener_work_as_the_guide_says(cluster):
     assert "revision" in cluster.follow(f"{etcd} --cert node.pem --key node.key")
     assert "403" in cluster.follow(f"{etcd} 2>&1 || true")
 
-    if cluster.execute("command -v node || true"):
+    if NODE:
         program = (
             f'import {{ Listener }} from "{ROOT}/sdk/javascript/trex.mjs";'
             'const near = new Listener("https://trex-listener.trex:8270", process.argv[1]);'
             'console.log(await near.ask("GET", "/v1/config/colour?read=linearizable"));'
         )
-        node = f"node --input-type=module -e '{program}' $TREX_CREDENTIALS"
+        node = f"{NODE} --input-type=module -e '{program}' $TREX_CREDENTIALS"
         assert "green" in cluster.execute(node)
 
     (curl,) = (each for each in blocks("text", GUIDE) if each.startswith("curl"))
