@@ -666,7 +666,7 @@ LISTENER: Final = (
         lambda group: group.failing_everywhere,
     ),
     _by_group("stalled", "Functions that have missed a sign of progress", lambda g: g.stalled),
-    _by_group("returned", "Functions that have returned for good", lambda group: group.returned),
+    _by_group("returned", "Functions that returned permanently", lambda group: group.returned),
     _by_group(
         "without_thread",
         "Workers at which a pool of threads is full",
