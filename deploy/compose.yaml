@@ -4,7 +4,7 @@
 name: trex
 
 x-container: &container
-  image: trex:0.14.0
+  image: trex:0.15.0
   user: "${TREX_USER:?set it in .env to UID:GID of the owner of the folder cluster}"
   environment: {TREX_CONFIG: /etc/trex/cluster.toml}
   init: true

@@ -36,7 +36,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: backup
-              image: trex:0.14.0
+              image: trex:0.15.0
               # Keep one week of hourly backups.
               command: [sh, /etc/trex/script/trex-backup, /var/lib/trex, "168"]
               env:

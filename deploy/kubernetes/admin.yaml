@@ -21,7 +21,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: admin
-          image: trex:0.14.0
+          image: trex:0.15.0
           args: [sleep, infinity]
           workingDir: /var/lib/trex
           env:

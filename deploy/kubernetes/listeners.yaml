@@ -22,7 +22,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: listener
-          image: trex:0.14.0
+          image: trex:0.15.0
           command:
             - trex-listener
             - run

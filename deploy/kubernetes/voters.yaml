@@ -51,7 +51,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: format
-          image: &image trex:0.14.0
+          image: &image trex:0.15.0
           # A volume without a journal is new, or it was lost. Only you know which: the file
           # format/POD permits formatting it. Otherwise voters that all lost their volumes would start
           # as an empty cluster, and the loss of the data would go unnoticed. The file holds the time

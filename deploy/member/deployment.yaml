@@ -33,7 +33,7 @@ spec:
       containers:
         # Put your own image and arguments here.
         - name: server
-          image: trex:0.14.0
+          image: trex:0.15.0
           args: [python, -m, http.server, "8000", "--bind=$(POD_IP)"]
           env:
             - &address
@@ -52,7 +52,7 @@ spec:
             requests: {cpu: 10m, memory: 32Mi}
         # Not a native sidecar: that would get SIGTERM only after the server has ended.
         - name: holder
-          image: trex:0.14.0
+          image: trex:0.15.0
           # Not `command`, which would replace the image's init process.
           args:
             - trex

@@ -72,7 +72,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: node
-          image: trex:0.14.0
+          image: trex:0.15.0
           command:
             - python
             - /etc/trex/program/ring_store.py

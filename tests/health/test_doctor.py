@@ -626,7 +626,7 @@ def test_bad_usage_exits_2(seconds):
 
 
 @pytest.mark.parametrize(
-    ("version", "is_old"), [("0.9.0", True), ("0.12.0", True), ("0.13.0", False)]
+    ("version", "is_old"), [("0.9.0", True), ("0.13.0", True), ("0.14.0", False)]
 )
 @pytest.mark.parametrize("name", ["voter 1", "listener cache"])
 def test_a_process_older_than_the_previous_release_is_named(name, version, is_old):

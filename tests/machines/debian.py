@@ -46,20 +46,18 @@ def why_not() -> str:
     return hosts.why_not()
 
 
-def wheelhouse(source: Path = ROOT, python: str = sys.executable) -> Path:
+def wheelhouse(source: Path = ROOT) -> Path:
     """A folder with the tested wheels of the dependencies of ``source``, kept for the next run."""
     project = tomllib.loads((source / "pyproject.toml").read_text())
     needed = project["project"]["dependencies"] + project["build-system"]["requires"]
     needed += re.findall(
         r"^\S+==\S+", (source / "deploy/constraints.txt").read_text(), re.MULTILINE
     )
-    key = repr((subprocess.check_output([python, "--version"]), needed))
+    key = repr((sys.version, needed))
     folder = ROOT / "build" / f"wheels-{hashlib.sha256(key.encode()).hexdigest()[:8]}"
     if not folder.exists():
         draft = folder.with_suffix(f".{os.getpid()}")
-        pip = [sys.executable, "-m", "pip", "--python", python]
-        if Path(sys.executable).samefile(python):
-            pip = pip[:3]
+        pip = [sys.executable, "-m", "pip"]
         subprocess.run([*pip, "download", "--quiet", "--dest", draft, *needed], check=True)
         with suppress(OSError):  # another run was quicker
             draft.rename(folder)

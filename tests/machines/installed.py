@@ -16,7 +16,7 @@ import pytest
 from tests.e2e.runbooks.operating import blocks_in, section
 from tests.helpers.readme import README, blocks
 from tests.helpers.waiting import until
-from tests.machines.debian import OWN, PYTHON, Machines, open_machines, wheelhouse, why_not
+from tests.machines.debian import OWN, Machines, open_machines, wheelhouse, why_not
 
 *INSTALL, UPGRADE = blocks("sh", README.parent / "docs" / "install.md")
 VOTERS_ONLY = INSTALL[:3]
@@ -152,7 +152,7 @@ def installed(
     release: Path | None = None,
 ) -> Iterator[Operator]:
     """Paste ``steps`` into empty machines, with 3 or 5 ``voters``. ``release`` is a checkout that
-    is installed instead of this one, on Debian's Python."""
+    is installed instead of this one."""
     if reason := why_not():
         pytest.skip(reason)
     script = "\n".join(["set -e", *steps])
@@ -161,8 +161,7 @@ def installed(
     servers = (*(f"trex{number}" for number in range(1, voters + 1)), "app1", *spare)
     with open_machines(place, servers) as machines:
         if release is not None:
-            wheels = wheelhouse(release, PYTHON)
-            shutil.copytree(wheels, machines.shared / "wheels", dirs_exist_ok=True)
+            shutil.copytree(wheelhouse(release), machines.shared / "wheels", dirs_exist_ok=True)
             copy = release.rename(machines.shared / "release")
             machines.commit(copy)
             script = f"URL=file:///run/shared/release\n{script}"

@@ -15,6 +15,7 @@ from tests.mutants.catalogue import MUTANTS
 from tests.mutants.tree import is_of
 from tests.tooling import tiers
 from tests.tooling.features import FEATURES, QUICK_OF_FEATURES
+from trex_paxos.version import OLDEST_PEER
 
 ROOT = Path(__file__).parents[2]
 LIST_TIERS = """
@@ -78,7 +79,7 @@ def test_the_gate_has_paxos_the_journal_and_one_upgrade_from_the_last_release(ti
     upgrades = sorted(name for name in gate if "test_rolling_upgrade.py" in name)
     assert [name.partition("::")[2] for name in upgrades] == [
         f"test_all_nodes_are_upgraded_and_taken_back_without_a_failed_write[{number}]"
-        for number in versions_from("0.13.0")
+        for number in versions_from(OLDEST_PEER)
     ]
 
 
