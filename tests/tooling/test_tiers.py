@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import re
 import subprocess
 import sys
@@ -32,13 +33,17 @@ sys.exit(pytest.main(["--collect-only", "-qq", "--long"], plugins=[Lister()]))
 
 
 @pytest.fixture(scope="module")
-def tier_of():
-    """The tier of each test, as pytest collects them."""
-    ran = subprocess.run(
-        [sys.executable, "-c", LIST_TIERS], cwd=ROOT, capture_output=True, text=True, timeout=200
-    )
-    assert ran.returncode == 0, ran.stdout[-3000:] + ran.stderr
-    rows = (line.split(" ", 2) for line in ran.stdout.splitlines() if line.startswith("tier "))
+def tier_of(tmp_path_factory, testrun_uid):
+    """The tier of each test, as pytest collects them. That is slow, so the workers share one list."""
+    with (tmp_path_factory.getbasetemp().parent / f"tiers-{testrun_uid}").open("a+") as shared:
+        fcntl.flock(shared, fcntl.LOCK_EX)
+        shared.seek(0)
+        if not (listing := shared.read()):
+            command = [sys.executable, "-c", LIST_TIERS]
+            ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=200)
+            assert ran.returncode == 0, ran.stdout[-3000:] + ran.stderr
+            shared.write(listing := ran.stdout)
+    rows = (line.split(" ", 2) for line in listing.splitlines() if line.startswith("tier "))
     return {name: tier for _, tier, name in rows}
 
 

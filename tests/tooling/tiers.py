@@ -53,7 +53,8 @@ ALWAYS_IN_GATE = (
     # A fault here loses data, gives a wrong answer, leaks data, or breaks what was released.
     "tests/core/paxos/",
     "tests/simulation/test_swarm.py::test_a_short_swarm",
-    "tests/core/engine/test_simulation.py::test_engines_keep_their_promises",
+    "tests/core/engine/test_simulation.py::test_a_short_simulation",
+    "tests/core/engine/test_simulation.py::test_engines_keep_their_promises_while",
     "tests/voters/storage/test_journal",
     "tests/e2e/faults/test_sync.py::",
     "tests/engine/test_file_trace.py::",

@@ -93,6 +93,12 @@ OUTCOMES = {
 }
 
 
+def test_a_short_simulation():
+    """The gate's share of the next test. Each run checks the promises itself."""
+    seen = sum((simulate(seed).seen for seed in SEEDS[:12]), Counter())
+    assert seen["command: done"] and seen["crash"]
+
+
 def test_engines_keep_their_promises():
     seen = sum((simulate(seed).seen for seed in SEEDS), Counter())
     answers = [f"{kind}: {each}" for kind, outcomes in OUTCOMES.items() for each in outcomes]
