@@ -38,9 +38,14 @@ class Program:
         def found() -> list[str]:
             lines = self.output().splitlines()
             new, self._seen = lines[self._seen :], len(lines)
-            return [line for line in new if re.fullmatch(pattern, line)]
+            matches = [line for line in new if re.fullmatch(pattern, line)]
+            assert matches or self.is_running(), self._tail()
+            return matches
 
-        return until(found, explain=lambda: self._on(f"tail {self._files}.*"))[0]
+        return until(found, explain=self._tail)[0]
+
+    def _tail(self) -> str:
+        return self._on(f"tail {self._files}.*")
 
     def _exit_code(self) -> str:
         return self._on(f"cat {self._files}.exit 2> /dev/null || true").strip()
@@ -50,6 +55,6 @@ class Program:
 
     def stop(self) -> int:
         """Send SIGTERM, and return the exit code. The program must have run until now."""
-        assert self.is_running(), self._on(f"tail {self._files}.*")
+        assert self.is_running(), self._tail()
         self._on(f"kill $(cat {self._files}.pid)")
         return int(until(self._exit_code))

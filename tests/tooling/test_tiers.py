@@ -34,7 +34,7 @@ sys.exit(pytest.main(["--collect-only", "-qq", "--long"], plugins=[Lister()]))
 
 @pytest.fixture(scope="module")
 def tier_of(tmp_path_factory, testrun_uid):
-    """The tier of each test, as pytest collects them. That is slow, so the workers share one list."""
+    """The tier of each test, as pytest collects them. That is slow, so workers share the list."""
     with (tmp_path_factory.getbasetemp().parent / f"tiers-{testrun_uid}").open("a+") as shared:
         fcntl.flock(shared, fcntl.LOCK_EX)
         shared.seek(0)

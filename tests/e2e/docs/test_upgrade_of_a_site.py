@@ -72,7 +72,7 @@ LOOKUPS = """while sleep 0.5; do
 done"""
 """Prints the number of servers in DNS, and in the proxy's file."""
 JOB = f"""while sleep 1; do
-  {BIN}/trex lock job -- sh -c 'echo "token $TREX_FENCING_TOKEN"; exec sleep 3000'
+  {BIN}/trex lock --ttl 60 job -- sh -c 'echo "token $TREX_FENCING_TOKEN"; exec sleep 3000'
 done"""
 """The loop stands for a service manager, which the manual asks for."""
 SHOP = """
@@ -103,6 +103,11 @@ IN_BANK = "cd /run/shared/release/examples && export TREX_CONFIG=~/bank/cluster.
 COUNTER = f"{ENGINES} {BIN}/python /run/shared/release/examples/engine/counter.py"
 
 
+def as_user(name):
+    """Unlike runuser, this keeps the process id."""
+    return f"setpriv --reuid {name} --regid {name} --init-groups"
+
+
 class Site:
     """What runs on app1 beside the units."""
 
@@ -122,7 +127,7 @@ class Site:
         self.operator.on("app1", START_AGENT)
         self.start_shop()
         variables = "TREX_CONFIG=/etc/trex/cluster.toml TREX_CREDENTIALS=/etc/trex/credentials/etcd"
-        self.start("job", f"{variables} bash -c {shlex.quote(JOB)}")
+        self.start("job", f"cd /; {variables} {as_user('trex')} bash -c {shlex.quote(JOB)}")
         self.operator.on("app1", f"for id in 1 2 3; do {COUNTER} $id --format; done")
         self.operator.on("app1", "trex init ~/bank --voters 3 --format")
         for number in (1, 2, 3):
@@ -133,7 +138,9 @@ class Site:
         self.start("deposits", f"{IN_BANK}; /opt/old/bin/python -uc {shlex.quote(DEPOSITS)}")
 
     def start_shop(self):
-        self.start("shop", f"/opt/shop/bin/python -uc {shlex.quote(SHOP)}")
+        self.start(
+            "shop", f"cd /; {as_user('www-data')} /opt/shop/bin/python -uc {shlex.quote(SHOP)}"
+        )
 
     def start_bank(self, number):
         run = f"{BIN}/trex-voter run --id {number} --service accounts:Accounts"
