@@ -83,7 +83,7 @@ async function outcomeOf(check, isStrict, { timeoutMs }) {
     const shown = result instanceof Response ? `status ${result.status}` : inspect(result);
     return { passed: false, error: `returned ${shown}` };
   };
-  const late = { passed: false, error: `no result within ${timeoutMs} ms` };
+  const late = { passed: false, error: `no result within ${Math.round(timeoutMs)} ms` };
   try {
     return await Promise.race([run(), pause(timeoutMs, done.signal).then(() => late)]);
   } catch (error) {

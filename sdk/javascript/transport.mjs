@@ -113,7 +113,7 @@ export class Transport {
         else socket.once(isTls ? "secureConnect" : "connect", () => (isUnsent = false));
       });
       request.on("response", resolve).on("error", reject);
-      request.on("timeout", () => request.destroy(new Error(`no response for ${silenceMs} ms`)));
+      request.on("timeout", () => request.destroy(new Error(`no response for ${Math.round(silenceMs)} ms`)));
       request.end(text);
       return await promise;
     } catch (error) {
