@@ -6,8 +6,10 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import shutil
 import sys
+import time
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 
@@ -19,6 +21,7 @@ from trex_paxos import connect
 from trex_paxos.admin.cluster_init import init_cluster
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.core.cluster import parse_cluster
+from trex_paxos.core.seed import slot_of_clock
 from trex_paxos.voters.server.startup import fence, format_voter, open_voter
 
 pytestmark = pytest.mark.full
@@ -109,6 +112,26 @@ async def test_the_new_cluster_file_is_sent_only_once_the_recovery_is_written(si
 
     assert "Recovered at slot" in succeed(site, recover_majority(f"3={NEW_HOST}", "--accept-loss"))
     assert NEW_HOST in ((new if is_fenced else site.etc) / "cluster.toml").read_text()
+
+
+async def test_a_recovery_continues_above_the_slot_that_the_operator_names(site):
+    async with site.working():
+        pass
+    site.server(NEW_HOST)
+    (site.place / "servers" / NEW_HOST / "login").write_text("script=${script//shutil.chown/print}")
+    far = slot_of_clock(time.time() + 400 * 86_400)
+    command = recover_majority(f"3={NEW_HOST}", "--accept-loss", "--after-slot", str(far))
+    shutil.rmtree(site.place / "data/voter-3")
+    (slot,) = re.findall(r"Recovered at slot ([\d,]+)", succeed(site, command))
+    assert int(slot.replace(",", "")) > far
+
+
+def test_kubernetes_rejects_a_missing_slot_before_it_changes_anything(site):
+    site.program("kubectl", KUBECTL)
+    command = f"{ROOT}/deploy/kubernetes/trex-recover trex/cluster survivors --after-slot"
+    for rest in ("", "--accept-loss"):
+        assert "needs the number of a slot" in refusal(site, f"{command} {rest}")
+    assert not (site.place / "changes").exists()
 
 
 KUBECTL = """#!/bin/bash

@@ -83,6 +83,7 @@ def _parser(name: str) -> argparse.ArgumentParser:
             parser.error("there is no such command")
     if name in ("restore_backup", "recover_majority"):
         add("--accept-loss", action="store_true", help="do not ask before losing writes")
+        add("--after-slot", metavar="N", type=int, default=0, help="as for trex-voter recover")
     add("--yes", action="store_true", help="do not ask which machines to leave out")
     return parser
 
@@ -105,7 +106,7 @@ def _request(parser: argparse.ArgumentParser, given: argparse.Namespace) -> reco
                 parser.error(str(error))
     # Whoever restores a backup without a question has accepted the loss of later writes.
     accepts_loss = given.accept_loss or (is_restore and given.yes)
-    return recovery.Request(seeds, moves, not given.yes, accepts_loss)
+    return recovery.Request(seeds, moves, not given.yes, accepts_loss, given.after_slot)
 
 
 def _run(name: str, given: argparse.Namespace) -> None:

@@ -49,6 +49,7 @@ class Request:
     moves: dict[int, str]
     asks: bool
     accepts_loss: bool
+    after_slot: int
 
 
 def recover(request: Request) -> None:
@@ -177,7 +178,7 @@ class _Recovery:
         self._prepare(chosen)
         server.stop_voter(chosen.id, chosen.host, disables=False)
         try:
-            uploads.recover(self._new, chosen, seeds, accepts_loss=False)
+            uploads.recover(self._new, chosen, seeds, self._request.after_slot, accepts_loss=False)
             if not self._request.accepts_loss:
                 _ask()
                 if (status := self._status()).works:  # the voters are back, or a colleague was here
@@ -185,7 +186,7 @@ class _Recovery:
             if not found:
                 keys.replace_at_once()
                 uploads.upload(chosen.host, None, [machines.Delivery.of(chosen)])
-            uploads.recover(self._new, chosen, seeds, accepts_loss=True)
+            uploads.recover(self._new, chosen, seeds, self._request.after_slot, accepts_loss=True)
             uploads.upload(chosen.host, self._new)
         finally:
             self._start_if_it_has_data(chosen)

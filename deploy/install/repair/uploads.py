@@ -66,7 +66,12 @@ def upload(
 
 
 def recover(
-    cluster: ClusterFile, voter: Voter, seeds: Sequence[trex.Snapshot], *, accepts_loss: bool
+    cluster: ClusterFile,
+    voter: Voter,
+    seeds: Sequence[trex.Snapshot],
+    after_slot: int,
+    *,
+    accepts_loss: bool,
 ) -> None:
     """Run ``trex-voter recover`` on a stopped voter, whose machine does not keep ``cluster``.
     Without ``accepts_loss``, it is a dry run."""
@@ -76,8 +81,8 @@ def recover(
         name = f"{voter_steps.SEEDS}/{place}-{seed.path.name}"
         sent.append(_File(name, "trex", 0o600, seed.path.read_bytes()))
     dates_s = [seed.path.stat().st_mtime for seed in seeds]
-    arguments = {"dates_s": dates_s, "voter": voter.id, "accepts_loss": accepts_loss}
-    _transfer(voter.host, voter_steps.recover, sent, text=cluster.text, **arguments)
+    options = {"voter": voter.id, "after_slot": after_slot, "accepts_loss": accepts_loss}
+    _transfer(voter.host, voter_steps.recover, sent, dates_s=dates_s, text=cluster.text, **options)
 
 
 def _transfer(host: str, step: ssh.Step, sent: Sequence[_File], **arguments: object) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shlex
 import shutil
+import time
 
 import kubernetes_validate
 import pytest
@@ -21,6 +22,7 @@ from tests.e2e.operations.pods import (
 )
 from tests.e2e.operations.test_kubernetes import cluster, recipe  # noqa: F401 - a fixture
 from tests.helpers.waiting import until
+from trex_paxos.core.seed import slot_of_clock
 
 SURVIVORS, RESTORE = recipe("k8s survivors"), recipe("k8s backup")
 FETCH, CANCEL, STOLEN = recipe("k8s fetch"), recipe("k8s cancel"), recipe("k8s switch-over")
@@ -209,8 +211,9 @@ def test_a_snapshot_survives_a_corrupt_journal_and_a_colleague_takes_the_volumes
     kubectl.interfere = colleague_holds
     assert "Someone else is working" in refusal(kubectl, UNASKED) and kubectl.held
     kubectl.interfere = lambda _: None
-    succeed(kubectl, UNASKED)
-    assert keys(kubectl) == {"colour": "green", "size": "1"}
+    far = slot_of_clock(time.time() + 400 * 86_400)
+    succeed(kubectl, f"{SURVIVORS} --after-slot {far} --accept-loss")
+    assert keys(kubectl) == {"colour": "green", "size": "1"} and token(kubectl) > far
     assert len(list(pods.place.glob("claims/trex-1/old-*/journal"))) == 1
 
 

@@ -80,13 +80,18 @@ def format_voter(text: str, voter: int, has_seed: bool) -> None:
 
 
 def recover(
-    files: list[dict[str, Any]], dates_s: list[float], text: str, voter: int, accepts_loss: bool
+    files: list[dict[str, Any]],
+    dates_s: list[float],
+    text: str,
+    voter: int,
+    after_slot: int,
+    accepts_loss: bool,
 ) -> None:
     """Run ``trex-voter recover`` with ``files``, as :func:`receive` takes them. The first is the
     list of revoked certificates, and the others are seeds with the dates ``dates_s``. ``text`` is
     the cluster file to use."""
     revoked, *seeds = (ETC / file["path"] for file in files)
-    command = [VOTER, "recover", f"--id={voter}"]
+    command = [VOTER, "recover", f"--id={voter}", f"--after-slot={after_slot}"]
     command += [f"--revoked={revoked}", *(f"--seed={seed}" for seed in seeds)]
     command += ["--accept-loss"] if accepts_loss else []
     try:
