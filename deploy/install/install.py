@@ -51,14 +51,16 @@ OURS: Final = (
 """What an install puts into an environment. Nothing else is ever deleted."""
 
 IMPORT_ALL: Final = """
-import importlib, pkgutil
+import importlib, pkgutil, trex_paxos
 import duckdb, uvloop  # imported only when they are first used
 duckdb.sql("SELECT 1").fetchall()
 PARTS = 'client voters listeners agent dashboard cli health admin'.split()
-for part in (f"trex_paxos.{name}" for name in PARTS):
+found = (each.name for each in pkgutil.iter_modules(trex_paxos.__path__) if each.name in PARTS)
+for part in (f"trex_paxos.{name}" for name in found):
     for module in pkgutil.walk_packages(importlib.import_module(part).__path__, f"{part}."):
         importlib.import_module(module.name)
 """
+"""A downgrade runs this with the previous version, which need not have all of these parts."""
 
 COMMAND: Final = """#!/bin/sh
 # sudo, cron and an ssh connection that was already open do not read /etc/environment.

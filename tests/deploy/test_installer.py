@@ -17,6 +17,8 @@ from pathlib import Path
 import pytest
 
 from tests.helpers.command import ROOT
+from tests.helpers.releases import VERSIONS, check_out
+from trex_paxos.version import OLDEST_PEER
 
 UNIT = "trex-voter@1"
 
@@ -272,6 +274,14 @@ def test_the_trial_passes_here_and_notices_a_library_that_is_imported_late(tmp_p
     assert (ran := tried()).returncode == 0, ran.stderr
     (tmp_path / "starlette.py").touch()
     assert "starlette" in tried().stderr
+
+
+def test_the_previous_release_passes_the_trial_of_a_downgrade(tmp_path):
+    old = check_out(VERSIONS[OLDEST_PEER], tmp_path) / "src"
+    (old / "sitecustomize.py").unlink(missing_ok=True)  # it would supply today's names
+    script = f"{load_script().IMPORT_ALL}\nprint(trex_paxos.__version__)"
+    ran = subprocess.run([sys.executable, "-c", script], cwd=old, capture_output=True, text=True)
+    assert ran.stdout.split() == [OLDEST_PEER], ran.stderr
 
 
 @pytest.mark.parametrize("home", ["/root", "/home"])
