@@ -126,11 +126,12 @@ async def test_a_recovery_continues_above_the_slot_that_the_operator_names(site)
     assert int(slot.replace(",", "")) > far
 
 
-def test_kubernetes_rejects_a_missing_slot_before_it_changes_anything(site):
+def test_kubernetes_rejects_a_missing_slot_or_file_before_it_changes_anything(site):
     site.program("kubectl", KUBECTL)
-    command = f"{ROOT}/deploy/kubernetes/trex-recover trex/cluster survivors --after-slot"
-    for rest in ("", "--accept-loss"):
-        assert "needs the number of a slot" in refusal(site, f"{command} {rest}")
+    command = f"{ROOT}/deploy/kubernetes/trex-recover trex/cluster"
+    for rest in ("", " --accept-loss", "=x"):
+        assert "the number of a slot" in refusal(site, f"{command} survivors --after-slot{rest}")
+    assert "Name one backup" in refusal(site, f"{command} backup --after-slot=5")
     assert not (site.place / "changes").exists()
 
 

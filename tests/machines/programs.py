@@ -17,7 +17,6 @@ class Program:
         """``command`` may begin with other commands, each followed by "; "."""
         self._machines, self._host = machines, host
         self._files = files = f"/var/log/program-{name}"
-        self._seen = 0
         self._on(
             f"rm -f {files}.*; touch {files}.out\n"
             f"{{ {command} > {files}.out & echo $! > {files}.pid; wait $!; echo $? > {files}.exit"
@@ -32,17 +31,20 @@ class Program:
         text = self._on(f"cat {self._files}.out")
         return text[: text.rfind("\n") + 1]
 
-    def next_line(self, pattern: str) -> str:
-        """Wait for a line that matches, and that no earlier call has looked at."""
+    def line(self, pattern: str, skipped: int = 0) -> str:
+        """Wait for a line that matches, after the first ``skipped`` lines."""
 
         def found() -> list[str]:
-            lines = self.output().splitlines()
-            new, self._seen = lines[self._seen :], len(lines)
-            matches = [line for line in new if re.fullmatch(pattern, line)]
+            lines = self.output().splitlines()[skipped:]
+            matches = [line for line in lines if re.fullmatch(pattern, line)]
             assert matches or self.is_running(), self._tail()
             return matches
 
         return until(found, explain=self._tail)[0]
+
+    def next_line(self, pattern: str) -> str:
+        """Wait for a line that matches, and is printed from now on."""
+        return self.line(pattern, len(self.output().splitlines()))
 
     def _tail(self) -> str:
         return self._on(f"tail {self._files}.*")

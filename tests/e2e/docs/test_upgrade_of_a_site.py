@@ -156,7 +156,7 @@ class Site:
             assert self.programs[f"engine-{number}"].stop() == 0
             self.start(f"engine-{number}", f"{COUNTER} {number} 1")
             self.engine_total += 1
-            assert self.programs[f"engine-{number}"].next_line(r"\d+") == str(self.engine_total)
+            assert self.programs[f"engine-{number}"].line(r"\d+") == str(self.engine_total)
             assert self.programs[f"bank-{number}"].stop() == 0
             self.start_bank(number)
             self.wait_for_bank(number, version)
@@ -202,7 +202,7 @@ def node_server(machines, place):
     command = ["nsenter", "--target", pid, "--net", NODE, script, "web/node", "127.0.0.1:8001"]
     folder = place / "app1/var/lib/trex/listener-app1"
     # Its only listener restarts, which can outlast the default lease on a busy machine.
-    variables = {"TTL_MS": "90000"}
+    variables = {"TTL_MS": "60000"}
     with subprocess.Popen([*command, "unix:http.sock"], cwd=folder, env=variables) as server:
         try:
             yield
@@ -240,8 +240,9 @@ def check_a_recovery_needs_no_restart(site):
     for voter in (2, 3):
         site.operator.lose_disk(voter)
     site.operator.do("recover_majority", typed="\nLOST\n")
-    site.check_all_follow("recovered", VERSION)
+    # The job had the longest lease. Once it has its lock again, no old lease keeps a server listed.
     until(lambda: site.tokens()[-1] > token)
+    site.check_all_follow("recovered", VERSION)
     assert [site.pid_of(unit) for unit in fleet] == pids
     assert [name for name, each in site.programs.items() if not each.is_running()] == []
 

@@ -203,6 +203,10 @@ def test_a_snapshot_survives_a_corrupt_journal_and_a_colleague_takes_the_volumes
     for segment in pods.place.glob("claims/trex-1/voter-2/journal/*.journal"):
         segment.write_bytes(b"\xff" * 4096)
 
+    kubectl.interfere = lambda words: "exit 2" if "recover --help" in " ".join(words) else None
+    assert "needs the image" in refusal(kubectl, UNASKED) and not kubectl.held
+    assert not list(pods.place.glob("claims/*/old-*"))
+
     def colleague_holds(words):
         if "--accept-loss" in words:
             (kubectl.objects / "trex-hold/hold").write_text("theirs")
