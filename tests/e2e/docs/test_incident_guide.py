@@ -45,7 +45,7 @@ def outage(tmp_path_factory):
     folder = tmp_path_factory.mktemp("incident")
     with LocalCluster(folder / "rex", 1) as cluster, socket.socket() as port:
         cluster.start_voters()
-        cluster.start_listener("here")
+        cluster.start_listener("here").wait_for_line(r"listener\.ready", DEADLINE_S)
         port.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         port.bind(("127.0.0.1", 0))  # reserved, and closed while no server listens
         address = port.getsockname()

@@ -254,7 +254,7 @@ def test_the_advice_of_the_manual_brings_nodes_back_after_a_restore(
     portal.call(stores.put_all, "a", "new")
     portal.call(stores.stop, "a", "b")
     text = (DOCS / "add-ons" / "changing-ring.md").read_text()
-    page = text.partition("restored from a backup")[2]
+    page = text.partition("### After a restore")[2]
     with (
         running(tmp_path / "new", 1, MetadataMachine, "--seed", backup) as new,
         stores_of(portal, new.config) as restored,
