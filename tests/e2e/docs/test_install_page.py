@@ -123,13 +123,16 @@ def publish(machines, path, old, new):
 
 
 def check_an_upgrade_without_a_package_index_changes_nothing(machines):
-    before = process_of(machines, "app1", "trex-listener@app1")
+    def state():
+        installed = machines.output("app1", "ls /opt/trex-versions; readlink /opt/trex")
+        return installed, process_of(machines, "app1", "trex-listener@app1")
+
+    before = state()
     machines.output("app1", "echo PIP_FIND_LINKS=/nowhere >> /etc/environment")
     ran = machines.run(OWN, UPGRADE)
     machines.output("app1", "sed -i /nowhere/d /etc/environment")
     assert ran.returncode and "No matching distribution" in ran.stdout, ran.stdout
-    assert process_of(machines, "app1", "trex-listener@app1") == before
-    assert len(machines.output("app1", "ls /opt/trex-versions").split()) == 1
+    assert state() == before
 
 
 def check_the_upgrade_renews_certificates_and_restarts_the_leader_last(machines):
