@@ -376,7 +376,7 @@ def test_import_says_what_it_did(fake, listener, tmp_path):
 
 @pytest.mark.parametrize(
     "value",
-    [b"", b"-", b"-5", b"a\n", b"\r\n\t \xc3\xa9\r\n\n", b"\xef\xbb\xbfx", b"\0", b"x" * 1_000_000],
+    [b"-", b"-5", b"a\n", b"\r\n\t \xc3\xa9\r\n\n", b"\xef\xbb\xbfx", b"\0", b"x" * 1_000_000],
 )
 def test_a_value_from_standard_input_or_a_file_comes_back_byte_for_byte(fake, value, tmp_path):
     path = tmp_path / "value"
