@@ -376,17 +376,20 @@ def test_import_says_what_it_did(fake, listener, tmp_path):
 
 @pytest.mark.parametrize(
     "value",
-    [b"-", b"-5", b"a\n", b"\r\n\t \xc3\xa9\r\n\n", b"\xef\xbb\xbfx", b"\0", b"x" * 1_000_000],
+    [b"", b"-", b"-5", b"a\n", b"\r\n\t \xc3\xa9\r\n\n", b"\xef\xbb\xbfx", b"\0", b"x" * 1_000_000],
 )
 def test_a_value_from_standard_input_or_a_file_comes_back_byte_for_byte(fake, value, tmp_path):
     path = tmp_path / "value"
     path.write_bytes(value)
-    for number, words in enumerate((("put", "k", "-"), ("put", "k", "--file", str(path)))):
-        ran = Ran("config", *words, stdin=value)
+    sources = [("--file", str(path))]
+    if value:  # an empty pipe is rejected, as test_slips.py checks
+        sources.insert(0, ("-",))
+    for number, source in enumerate(sources):
+        ran = Ran("config", "put", "k", *source, stdin=value)
         assert ran.code == 0 and len(ran.out) < 10_000, ran.err
         assert Ran("config", "get", "--raw", "k").bytes == value
         (row,) = Ran("config", "get", "k", "--json").rows
-        done = Ran("config", "cas", f"c{number}", *words[2:], "--json", stdin=value).rows
+        done = Ran("config", "cas", f"c{number}", *source, "--json", stdin=value).rows
         assert row["value"] == value.decode()
         assert done == [{"key": f"c{number}", "bytes": len(value), "slot": done[0]["slot"]}]
         assert Ran("config", "get", "--raw", f"c{number}").bytes == value
