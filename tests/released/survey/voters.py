@@ -26,6 +26,7 @@ def lines(checkout: Path) -> set[str]:
             ports.monitor(session, port, LATE_METRICS)
         session.trex("leader handover")
         _change_voters(session, cluster)
+        _recover(session, cluster)
     return session.lines
 
 
@@ -63,3 +64,12 @@ def _change_voters(session: Session, cluster: Any) -> None:
     session.trex("voters add", cluster.client_address(added))
     session.trex("voters replace", f"{added} --by {cluster.client_address(replacement)}")
     session.trex("voters remove", str(replacement))
+
+
+def _recover(session: Session, cluster: Any) -> None:
+    if not session.has("trex-voter recover"):
+        return
+    for child in cluster.children.values():
+        child.kill()
+    session.trex("recover", "--id 1", code=1, program="trex-voter")
+    session.trex("recover", "--id 1 --accept-loss", program="trex-voter")
