@@ -219,8 +219,9 @@ async def test_another_listener_leads_it_over_the_change_when_no_old_voter_lives
         first = backbone.change(4, 5, 6)
         while backbone.tip < first:
             backbone.stream(backbone.tip, backbone.tip)
+            # Of a burst, a listener verifies only the last tip. Each short answer needs its own.
+            await other.wait_applied(backbone.tip, DEADLINE_S)
             backbone.append(NOOP)
-        await other.wait_applied(first - 1, DEADLINE_S)
         backbone.leader = 6
         last = write(backbone, "by 6")
         await other.wait_applied(last, DEADLINE_S)
