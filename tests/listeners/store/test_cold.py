@@ -38,7 +38,7 @@ class Voters(Backbone):
     def answer(self, voter, request):
         """Of what the snapshot skips nothing is told before ``tells_history``."""
         if isinstance(request, CatchupRequest) and request.first <= SNAPSHOT:
-            if request.state:
+            if request.state and self.snapshot:
                 self.retained_from = self.tip + 1
                 offer = super().answer(voter, request)
                 self.retained_from = 1
@@ -60,8 +60,8 @@ async def voters():
         made.close()
 
 
-def following(voters: Voters, name: str = "one", history: int | str = "all", **arguments):
-    options = ListenerOptions(learner=QUICK, history=history)
+def following(voters, name="one", history="all", learner=QUICK, **arguments):
+    options = ListenerOptions(learner=learner, history=history)
     credentials = folder(voters.cluster, "listener")
     return open_listener(voters.cluster, credentials, name=name, options=options, **arguments)
 
@@ -119,7 +119,9 @@ async def test_who_is_far_behind_skips_and_keeps_its_history(voters, tmp_path, m
         assert one.counters["resets"] == 0, "there is no snapshot yet"
     voters.append(*(put(f"later/{n}", "x") for n in range(350)))
     voters.snapshot = (SNAPSHOT, snapshot_of(voters, SNAPSHOT))
-    async with following(voters, directory=tmp_path) as one:
+    # Only a heartbeat tells it how far behind it is, so it must not ask before the first one.
+    patient = LearnerConfig("", (), silence_ms=1000 * DEADLINE_S)
+    async with following(voters, learner=patient, directory=tmp_path) as one:
         await one.wait_stored(voters.tip, DEADLINE_S)
         assert one.counters["resets"] == 1
         answer = await one.sql(
