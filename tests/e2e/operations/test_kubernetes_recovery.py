@@ -64,6 +64,7 @@ def admin(kubectl, script):
 
 
 def token(kubectl):
+    admin(kubectl, "trex locks")  # waits for a leader, which `trex lock` does for only 5 s
     return int(admin(kubectl, "trex lock job -- printenv TREX_FENCING_TOKEN"))
 
 
