@@ -39,7 +39,7 @@ def test_one_process_serves_etcd_and_leaves_an_old_store_as_it_is(cluster, ports
     async def stored(slot):
         async with opened(cluster, stores=True) as listener:
             result = await listener.sql(
-                "SELECT value FROM config", at_least=slot, deadline_s=SOON_S
+                "SELECT value FROM config WHERE key = 'colour'", at_least=slot, deadline_s=SOON_S
             )
             return result.rows
 
