@@ -9,7 +9,7 @@ from random import Random
 from unittest.mock import patch
 
 import pytest
-from hypothesis import HealthCheck, Phase, given, note, settings
+from hypothesis import HealthCheck, Phase, example, given, note, settings
 from hypothesis import strategies as st
 
 from tests.add_ons.service.local import Local
@@ -185,20 +185,25 @@ def check_versions(seed):
 
 
 def for_seeds(check, count, *args):
-    """The quick runs are always the same, and each long one tries other programs."""
+    """The quick runs take the first seeds, and each long one tries other programs.
+
+    ``derandomize`` would not fix the seeds: Hypothesis also draws constants from our code.
+    """
+    fixed = range(count if count < 1000 else 0)
 
     @settings(
         max_examples=count,
-        derandomize=count < 1000,
         database=None,
         deadline=None,
-        phases=[Phase.generate],
+        phases=[Phase.explicit if fixed else Phase.generate],
         suppress_health_check=list(HealthCheck),
     )
     @given(st.integers(0, 1 << 32))
     def run(seed):
         check(seed, *args)
 
+    for seed in fixed:
+        run = example(seed)(run)
     run()
 
 
