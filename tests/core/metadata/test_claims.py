@@ -44,6 +44,7 @@ from trex_paxos.core.metadata.commands import (
     encode_row,
     what_changes,
 )
+from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.queries import version_of
 from trex_paxos.core.metadata.state import StateError, state_of
@@ -97,6 +98,13 @@ def test_shared_ones_hold_together_and_nobody_overtakes():
     log.lock(shared=True)
     log.do(ClaimEnd(5, "a"))
     assert log.tokens() == [10, 10], "all that fit, at once"
+
+
+def test_a_restored_semaphore_grants_only_its_free_permits():
+    log = Locks()
+    log.lock(permits=2)
+    log.state = state_from(b"".join(state_chunks(log.state)))
+    assert [log.lock(permits=2).token for _ in range(2)] == [4, 0]
 
 
 def test_a_semaphore_has_so_many_holders():

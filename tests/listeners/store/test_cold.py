@@ -119,7 +119,7 @@ async def test_who_is_far_behind_skips_and_keeps_its_history(voters, tmp_path, m
         assert one.counters["resets"] == 0, "there is no snapshot yet"
     voters.append(*(put(f"later/{n}", "x") for n in range(350)))
     voters.snapshot = (SNAPSHOT, snapshot_of(voters, SNAPSHOT))
-    # Only a heartbeat tells it how far behind it is, so it must not ask before the first one.
+    # It must hear a heartbeat before it asks, because one answer would bring all that it lacks.
     patient = LearnerConfig("", (), silence_ms=1000 * DEADLINE_S)
     async with following(voters, learner=patient, directory=tmp_path) as one:
         await one.wait_stored(voters.tip, DEADLINE_S)

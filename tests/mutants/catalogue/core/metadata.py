@@ -29,7 +29,7 @@ MUTANTS = (
         CLAIMS,
         "or (self.shared and claim.shared)",
         "or claim.shared",
-        "core/metadata/test_claims.py::test_any_history_is_what_a_naive_model_says",
+        "core/metadata/test_claims.py::test_shared_ones_hold_together_and_nobody_overtakes",
     ),
     one(
         "reader-overtakes",
@@ -53,7 +53,7 @@ MUTANTS = (
         CLAIMS,
         "        len(holding),\n",
         "        0,\n",
-        "core/metadata/test_claims.py::test_any_history_is_what_a_naive_model_says",
+        "core/metadata/test_claims.py::test_a_restored_semaphore_grants_only_its_free_permits",
     ),
     one(
         "permits-of-ones-own",
@@ -294,7 +294,7 @@ MUTANTS = (
         ROWS,
         "    if lease in state.claims.on_lease:\n",
         "    if lease in state.held:\n",
-        "core/metadata/test_claims.py::test_any_history_is_what_a_naive_model_says",
+        "core/metadata/test_claims.py::test_who_waits_on_a_lease_that_ends_is_never_granted",
     ),
     one(
         "claim-ended-by-another-name",
@@ -382,7 +382,7 @@ MUTANTS = (
         TRANSACTIONS,
         "            held = work.holds(compare) and held\n",
         "            held = work.holds(compare)\n",
-        "core/metadata/test_transactions.py::test_any_history_is_what_a_naive_model_says",
+        "core/metadata/test_transactions.py::test_all_comparisons_must_hold",
     ),
     one(
         "row-in-between-is-told",
