@@ -395,7 +395,7 @@ def test_holders_waiters_and_idempotency_keys_survive_a_reload_and_a_crash(
 
 @pytest.mark.full
 @needs_node
-def test_the_last_releases_javascript_works_with_the_agent_and_that_releases_voters(
+def test_the_javascript_of_0_14_works_with_the_agent_and_the_last_releases_voters(
     tmp_path, run_dir
 ):
     module = check_out(VERSIONS["0.14.0"], tmp_path / "old") / "examples/http/trex.mjs"

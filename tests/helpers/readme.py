@@ -22,6 +22,14 @@ def blocks(language: str, document: Path = README) -> list[str]:
     return [block.strip() for block in found]
 
 
+def api_programs(docs: Path = API.parent) -> list[str]:
+    """The programs of the manual in ``docs`` that end by themselves. test_subscriber.py runs the
+    first one of listeners.md, and testing/test_plugin.py those that are tests."""
+    pages = "keys.md", "listeners.md", "ring.md"
+    keys, listeners, ring = (blocks("python", docs / page) for page in pages)
+    return [each for each in (*keys, *listeners[1:], *ring) if "def test_" not in each]
+
+
 def shell_blocks() -> list[str]:
     """The text of each ``sh`` block, in order."""
     return blocks("sh")

@@ -28,6 +28,7 @@ VERSIONS = {
     "0.12.0": "13379e3",
     "0.13.0": "cc30cd4",
     "0.14.0": "1974304",
+    "0.15.0": "377c83e",
 }
 """The commit of each later release, the oldest first. A new line extends the tests of upgrades.
 0.2.0 knows feature levels up to 6, 0.3.0 up to 7, 0.4.0 up to 8, and all later ones up to 9."""

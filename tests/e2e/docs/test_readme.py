@@ -26,8 +26,8 @@ from tests.helpers.readme import (
     ACCOUNTS,
     API,
     LAPTOPS,
-    LISTENERS,
     README,
+    api_programs,
     blocks,
     run_block,
     shell_blocks,
@@ -39,9 +39,7 @@ from trex_paxos.voters.server.admin.feature_levels import NEW_TOKENS
 VENV = Path(sys.executable).parent.parent
 ROOT = Path(__file__).parents[3]
 RING = API.parent / "ring.md"
-# test_subscriber.py runs the first program of listeners.md, which does not end.
-PROGRAMS = [*blocks("python", API), *blocks("python", LISTENERS)[1:], *blocks("python", RING)]
-PROGRAMS = [each for each in PROGRAMS if "def test_" not in each]  # see testing/test_plugin.py
+PROGRAMS = api_programs()
 
 
 def test_no_block_is_left_out():

@@ -27,12 +27,12 @@ def look_at_the_dashboard(dashboard: Terminal, listener: str) -> None:
     assert dashboard.wait(SOON_S) == 0
 
 
-def follow_the_readme(clone: Path) -> None:
-    """Type what follows the README's two commands in ``clone``, which has their ``.venv``. The
+def follow_the_readme(clone: Path, readme: Path = README) -> None:
+    """Type what follows the two commands of ``readme`` in ``clone``, which has their ``.venv``. The
     terminals inherit no variable."""
-    dev, router, join, dash = blocks("sh")[2:]
-    (clone / router.split()[-1]).write_text(*blocks("python"))
-    (printed,) = blocks("text")
+    dev, router, join, dash = blocks("sh", readme)[2:]
+    (clone / router.split()[-1]).write_text(*blocks("python", readme))
+    (printed,) = blocks("text", readme)
     with closing(PortBlock()) as free:
         fresh = ("env", "-i", "-C", clone, "PATH=/usr/bin:/bin", "TERM=xterm-256color")
         ours = ("TREX_DEADLINE=60", f"TREX_DEV_ETCD_PORT={free.ports[0]}")
