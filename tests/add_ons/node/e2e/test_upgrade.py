@@ -12,7 +12,7 @@ import pytest
 from tests.add_ons.node.e2e.ledger import SOON_S
 from tests.add_ons.node.e2e.store import PROBES, PROGRAM, USERS, edited, running_store
 from tests.e2e.harness import PATIENT, trex
-from tests.helpers.releases import FOURTH, LAST, check_out, environment_of
+from tests.helpers.releases import FOURTH, VERSIONS, check_out, environment_of
 
 pytestmark = pytest.mark.compatibility
 
@@ -127,15 +127,21 @@ def stop_all(store, _folder):
 
 
 def two_rolling_steps(store, folder):
-    """Nodes of this version share the ring with nodes that run the old program on 0.13.0."""
+    """Nodes of 0.14.0 share the ring with nodes that run the old program on 0.13.0. Afterwards,
+    the new program runs on this version."""
     give_a_node_an_unnamed_disk(store, folder)
     label_the_unnamed_disk(store)
-    store.release = {}
+    store.release = environment_of(check_out(VERSIONS["0.14.0"], folder / "next"))
     store.program = edited(store.program, WITH_STAMPS, folder / "with_stamps.py")
     for step in ("1", "2"):
         for name in store.ports:
             store.restart(name, options=["--step", step])
             settle(store)
+    with store.balancer.paused():
+        store.stop(*store.ports)
+        upgrade_the_voters(store)
+        store.start(*store.ports, options=["--step", "2"])
+        store.check()
 
 
 @pytest.mark.full
@@ -144,7 +150,9 @@ def two_rolling_steps(store, folder):
     ("move", "commit"),
     [
         pytest.param(stop_all, FOURTH, id="stop_all"),
-        pytest.param(two_rolling_steps, LAST, id="two_rolling_steps", marks=pytest.mark.long),
+        pytest.param(
+            two_rolling_steps, VERSIONS["0.13.0"], id="two_rolling_steps", marks=pytest.mark.long
+        ),
     ],
 )
 def test_a_store_of_0_3_0_moves_to_stamps_with_its_data(tmp_path, move, commit):
