@@ -1,5 +1,8 @@
 # The recipes of TRex. Everything runs out of .venv; nothing needs activating.
 
+# Otherwise each process that a test starts compiles the project again.
+unexport PYTHONDONTWRITEBYTECODE
+
 # list the recipes
 default:
     @{{just_executable()}} --justfile {{justfile()}} --list
@@ -17,10 +20,7 @@ demo *args:
 test *args:
     #!/usr/bin/env bash
     set -- {{args}}
-    unset PYTHONDONTWRITEBYTECODE # else each process of a test compiles the project again
     if [[ $# == 0 || ($1 == -* && " $*" != *" tests"*) ]]; then
-        # Python's own folder may have no bytecode, and is not ours to write into.
-        export PYTHONPYCACHEPREFIX=$PWD/build/bytecode
         exec .venv/bin/python -m pytest -n auto --maxprocesses 4 --dist worksteal --quick "$@"
     fi
     parts=()

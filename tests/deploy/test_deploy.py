@@ -181,7 +181,6 @@ def test_the_image_installs_an_allowed_version_of_each_dependency():
 def test_the_image_has_the_required_python_and_ci_says_if_it_lacks_that(monkeypatch, capsys):
     assert pythons.image_python() == "python" + PROJECT["requires-python"].removeprefix(">=")
     monkeypatch.setenv("PATH", "")
-    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")  # so that it is put back afterwards
     assert pythons.main(["programs"]) == 0
     assert "SKIPPED" in capsys.readouterr().out
 

@@ -1,17 +1,15 @@
-"""The slips that only JavaScript allows. `just check-sdk` runs these tests in the gate."""
+"""The slips that only JavaScript allows. `just check-sdk` runs all of these tests."""
 
 from __future__ import annotations
 
 import json
 import subprocess
 
-import pytest
-
 from tests.listeners.writes.languages import javascript, needs_node
 from tests.sdk.drivers import EVENT_S
 from tests.sdk.scripted import Reply, refusal, scripted
 
-pytestmark = [pytest.mark.full, needs_node]
+pytestmark = needs_node
 SLIPS = (
     *(
         f'register("a", {{}}, work, {{ failures: {bad} }})'

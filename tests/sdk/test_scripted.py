@@ -1,4 +1,4 @@
-"""Both packages against a scripted listener. `just check-sdk` runs these scenes in the gate."""
+"""Both packages against a scripted listener. `just check-sdk` runs all of these scenes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from tests.sdk.drivers import HOUR_MS
 from tests.sdk.scripted import OK, RESET, SILENCE, Reply, refusal, scripted
 from trex_paxos.listeners.writes.once import READ_IT, REPEAT_IT
 
-pytestmark = pytest.mark.full
 HELD = Reply(200, {"token": 7, "valid_ms": 2500})
 FOR_LONG = Reply(200, {"token": 7, "valid_ms": HOUR_MS})
 WAITING, ENDED = refusal(423, "waiting"), refusal(404, "lease_not_found")

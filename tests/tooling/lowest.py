@@ -7,7 +7,6 @@ too. pytest loads this module there as a plugin.
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 import tempfile
@@ -95,7 +94,6 @@ def pytest_sessionstart() -> None:
 
 
 def main(arguments: list[str]) -> int:
-    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # pip compiles nothing, so Python has to
     pins = [f"{name}=={version}" for name, version in floors().items()]
     tools = [str(DEVELOPMENT[name]) for name in TOOLS]
     print(*pins, flush=True)

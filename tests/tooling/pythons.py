@@ -6,7 +6,6 @@
 ============  ===================================================================================
 """
 
-import os
 import re
 import shutil
 import subprocess
@@ -61,7 +60,6 @@ def run_timed(block: str, folder: Path) -> None:
 
 
 def main(arguments: list[str]) -> int:
-    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # pip compiles nothing, so Python has to
     run = {"programs": start_programs, "readme": run_readme}.get(" ".join(arguments))
     if run is None:
         sys.exit(__doc__)
