@@ -27,6 +27,8 @@ async def test_a_stopped_leader_no_majority_and_its_return(tmp_path, monkeypatch
                     return state
 
                 await until(CONNECTED)
+                # Until the first slot is committed, an election needs all three voters.
+                await client.put("first", "yes", deadline_s=SOON_S)
                 first = client.driver.leader
                 cluster.voter(first).pause()
                 await until(SUSPENDED)

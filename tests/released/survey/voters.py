@@ -19,6 +19,7 @@ def lines(checkout: Path) -> set[str]:
         cluster.start("voter-1", "trex_paxos.voters", "run", "--id", "1", *options(opened))
         cluster.start_voters()
         session.trex("config put", "colour green")
+        session.trex("members join", "older")  # a voter's status counts only rings with members
         # The row of a voter that does not answer has other keys.
         until(lambda: _all_answer(session))
         _operations(session)
