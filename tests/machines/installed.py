@@ -143,13 +143,13 @@ class Operator:
         assert {f"load/{int(n) % 50}": n for n in numbers}.items() <= self.data().items()
 
 
+def servers_of(voters: int) -> tuple[str, ...]:
+    return (*(f"trex{number}" for number in range(1, voters + 1)), "app1")
+
+
 @contextmanager
 def installed(
-    place: Path,
-    voters: int,
-    steps: list[str] = INSTALL,
-    spare: tuple[str, ...] = (),
-    release: Path | None = None,
+    place: Path, voters: int, steps: list[str] = INSTALL, release: Path | None = None
 ) -> Iterator[Operator]:
     """Paste ``steps`` into empty machines, with 3 or 5 ``voters``. ``release`` is a checkout that
     is installed instead of this one."""
@@ -158,8 +158,7 @@ def installed(
     script = "\n".join(["set -e", *steps])
     if voters == 3:
         script = script.replace(" trex4 trex5", "").replace("--voters 5", "--voters 3")
-    servers = (*(f"trex{number}" for number in range(1, voters + 1)), "app1", *spare)
-    with open_machines(place, servers) as machines:
+    with open_machines(place, servers_of(voters)) as machines:
         if release is not None:
             shutil.copytree(wheelhouse(release), machines.shared / "wheels", dirs_exist_ok=True)
             copy = release.rename(machines.shared / "release")

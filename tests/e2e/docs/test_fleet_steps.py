@@ -8,19 +8,13 @@ import shutil
 import pytest
 
 from tests.e2e.docs.fleet_site import GUIDE, SERVER_UNIT, STEPS, command_of
-from tests.helpers.readme import README, blocks
 from tests.helpers.waiting import until
-from tests.machines.debian import OWN, open_machines, why_not
+from tests.machines.debian import OWN
+from tests.machines.installed import VOTERS_ONLY
 
 VOTERS, MACHINES = ("trex1", "trex2", "trex3"), ("web1", "web2")
 SETTINGS = ". ~/trex/settings.sh"
 LOOKUP = STEPS[3]
-
-
-def start_voters(machines):
-    """By the install page, with three voters for five."""
-    script = "\n".join(["set -e", *blocks("sh", README.parent / "docs" / "install.md")[:3]])
-    machines.output(OWN, script.replace(" trex4 trex5", "").replace("--voters 5", "--voters 3"))
 
 
 def close_firewall(machines, host):
@@ -55,11 +49,9 @@ def test_the_guide_has_at_most_six_steps():
 @pytest.mark.full
 @pytest.mark.timeout(3000)
 @pytest.mark.skipif(not (shutil.which("nft") and shutil.which("dig")), reason="needs nft and dig")
-def test_the_steps_lead_from_running_voters_to_the_first_lookup(tmp_path):
-    if reason := why_not():
-        pytest.skip(reason)
-    with open_machines(tmp_path, VOTERS + MACHINES) as machines:
-        start_voters(machines)
+def test_the_steps_lead_from_running_voters_to_the_first_lookup(sites):
+    with sites.running(len(VOTERS), VOTERS_ONLY, spare=MACHINES) as operator:
+        machines = operator.machines
         for host in MACHINES:
             close_firewall(machines, host)
             machines.output(host, "touch health; python3 -m http.server 8000 &> server.log &")
