@@ -32,7 +32,7 @@ test *args:
 
 # the tests that the gate, .ci/run, adds to the quick ones
 test-slow *args:
-    .venv/bin/python -m pytest -n 4 --dist worksteal -m "not quick and not full" {{args}}
+    .venv/bin/python -m pytest -n 4 --dist loadfile --no-loadscope-reorder --rest-of-gate {{args}}
 
 # the tests that every full run adds to the gate: simulations, long stories and stored data
 test-stories *args:
@@ -58,7 +58,7 @@ test-add-ons *names:
 test-all *args:
     .venv/bin/python -m pytest -n 4 --dist worksteal {{args}}
 
-# the full run: the gate, then coverage, stories, add-ons, the lowest versions of libraries and a fresh clone; or one part; or --since COMMIT
+# the full run: the gate, then coverage, stories, add-ons, other environments and a fresh clone; or one part; or --since COMMIT
 full *part:
     .ci/run --full {{part}}
 
@@ -83,19 +83,24 @@ test-readme:
     .venv/bin/python -m tests.tooling.pythons readme
 
 # what must hold before anything lands (the tests apart)
-check:
+[parallel]
+check: _check-source _check-tests
+
+_check-source:
     .venv/bin/ruff check .
     .venv/bin/ruff format --check .
     .venv/bin/mypy
     .venv/bin/lint-imports --no-cache
-    .venv/bin/python -m pytest -q -p no:cacheprovider tests/tooling/test_house.py
 
-# the packages in sdk/: TypeScript, `go vet`, and their scripted scenes with Go's race detector. It needs Node.js 26, Go and gcc
+# This imports every file of tests once, so the gate's workers find its bytecode.
+_check-tests:
+    .venv/bin/python -m pytest -q -p no:cacheprovider tests/tooling/test_house.py tests/tooling/test_tiers.py
+
+# lint and types of the packages in sdk/. It needs Node.js 26, Go and gcc
 check-sdk:
     .ci/build-sdk
     build/typescript/node_modules/.bin/tsc --project tests/sdk
     ! gofmt -l sdk examples/http tests/sdk | grep .
-    .venv/bin/python -m pytest -q -n 6 --dist worksteal tests/sdk/test_scripted.py tests/sdk/test_javascript.py
 
 # make the sources look as `check` wants them
 fmt:

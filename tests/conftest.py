@@ -16,8 +16,10 @@ from tests.tooling.tiers import (
     FixtureClock,
     TimeRecorder,
     extend_time_limits,
+    has_other_gate_tests,
     has_quick_tests,
     mark_tiers,
+    put_longest_files_first,
 )
 
 pytest_plugins = ["trex_paxos.testing.plugin"]  # also where its entry point is not installed
@@ -44,6 +46,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("loop")
     group.addoption("--loop", choices=["asyncio", "uvloop"], default="asyncio", help="event loop")
     parser.addoption("--quick", action="store_true", help="only the tests marked as quick")
+    parser.addoption("--rest-of-gate", action="store_true", help="only the gate's other tests")
     parser.addoption("--long", action="store_true", help="also run the tests marked as long")
     parser.addoption(
         "--record-times", action="store_true", help="write the times that decide the tiers"
@@ -78,9 +81,12 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """With ``--quick``, import only the files that have quick tests."""
-    if config.getoption("--quick") and collection_path.match("test_*.py"):
-        return not has_quick_tests(collection_path.relative_to(ROOT).as_posix())
+    """For a part of the gate, import only the files that have tests of that part."""
+    if collection_path.match("test_*.py"):
+        if config.getoption("--quick"):
+            return not has_quick_tests(collection_path.relative_to(ROOT).as_posix())
+        if config.getoption("--rest-of-gate"):
+            return not has_other_gate_tests(collection_path.relative_to(ROOT).as_posix())
     return None
 
 
@@ -91,9 +97,7 @@ def is_in_e2e_folder(item: pytest.Item) -> bool:
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by markers
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out the tiers that were not asked for, and spread the files of each folder ``e2e``
-    evenly among the others. They wait more than they compute, so no worker should have them all at
-    the end."""
+    """Leave out the tiers that were not asked for, and order the tests for the workers."""
     for item in filter(is_in_e2e_folder, items):
         item.add_marker("e2e")
     mark_tiers(items)
@@ -102,6 +106,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         left_out |= {item for item in items if item.get_closest_marker("long")}
     if config.getoption("--quick"):
         left_out |= {item for item in items if not item.get_closest_marker("quick")}
+    if config.getoption("--rest-of-gate"):
+        left_out |= {item for item in items if any(map(item.get_closest_marker, ("quick", "full")))}
     config.hook.pytest_deselected(items=list(left_out))
     items[:] = [item for item in items if item not in left_out]
     for item in items:
@@ -110,8 +116,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.timeout(COMPUTES_S))
     if config.getoption("--timeout") is None:  # a marker would overrule that flag
         extend_time_limits(items, usual_s=float(config.getini("timeout")))
-    if "PYTEST_XDIST_WORKER" not in os.environ:
-        return
+    if config.getoption("--rest-of-gate"):
+        put_longest_files_first(items)
+    elif "PYTEST_XDIST_WORKER" in os.environ:
+        spread_e2e_files(items)
+
+
+def spread_e2e_files(items: list[pytest.Item]) -> None:
+    """Spread the files of each folder ``e2e`` evenly among the others. They wait more than they
+    compute, so no worker should have them all at the end."""
     places: dict[Path, float] = {}
     for waits in (True, False):
         some = [item for item in items if is_in_e2e_folder(item) == waits]

@@ -6,6 +6,11 @@ on:
     branches: [main]
   pull_request:
   workflow_dispatch:
+  workflow_call: # full.yml runs its parts with the same set-up
+    inputs:
+      part:
+        type: string
+        required: true
 
 permissions:
   contents: read
@@ -13,7 +18,7 @@ permissions:
 jobs:
   gate:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: ${{ inputs.part && 360 || 45 }}
     # The image has the Python of the pins. As root, .ci/run gets the programs that tests need.
     container:
       image: python:3.15-slim-bookworm
@@ -35,4 +40,6 @@ jobs:
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
-      - run: .ci/run
+      - run: .ci/run ${PART:+--full "$PART"}
+        env:
+          PART: ${{ inputs.part }}

@@ -1,5 +1,5 @@
-"""The four installed programs, as a new user starts them. The gate also runs this on the image's
-Python, where pytest is the only tool of the tests."""
+"""The four installed programs, as a new user starts them. The full run repeats this with the
+image's libraries, where pytest is the only tool of the tests."""
 
 from __future__ import annotations
 

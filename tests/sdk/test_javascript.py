@@ -1,4 +1,4 @@
-"""The slips that only JavaScript allows. `just check-sdk` runs all of these tests."""
+"""The slips that only JavaScript allows."""
 
 from __future__ import annotations
 

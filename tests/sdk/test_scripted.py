@@ -1,4 +1,4 @@
-"""Both packages against a scripted listener. `just check-sdk` runs all of these scenes."""
+"""Both packages against a scripted listener."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 # ruff: noqa: E501 - the names of tests are long
-"""Which tests stand for each feature, in the gate and in the README's test command."""
+"""Which tests stand for each feature, with real processes and in the README's command."""
 
 # fmt: off
-# A test with real processes, which the gate runs however long it takes. Each add-on has just one.
+# A story with real processes, which the gate runs if it is short enough. Each add-on has just one.
 FEATURES = {
     "the README's cluster": "e2e/docs/test_readme.py::test_a_cluster_of_your_own_and_a_program_that_follows_it",
     "the API's programs": "e2e/docs/test_readme.py::test_each_program_of_the_api_runs_as_often_as_you_like",

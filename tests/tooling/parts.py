@@ -154,7 +154,9 @@ PARTS = {
     "the adversary": Part(("tests/adversary/*",), ("*adversary*",), ("flood",)),
     "the checker of histories": Part(("tests/linear/*",), ("*linear*",), ("linear",)),
     "the lowest libraries": Part(("tests/tooling/lowest.py",), recipes=("test-lowest",)),
-    "new environments": Part(("tests/tooling/pythons.py",), recipes=("test-readme",)),
+    "new environments": Part(
+        ("tests/tooling/pythons.py",), recipes=("test-image-python", "test-readme")
+    ),
     "the packages for JavaScript and Go": Part(
         ("sdk/*", "tests/sdk/*"),
         ("sdk/*", "*javascript*", "*example*", "*/test_mixed_holders.py", *HTTP_PAGES),
@@ -174,6 +176,7 @@ PARTS = {
             "e2e/operations/test_kubernetes.py",
             "e2e/operations/test_monitoring.py",
         ),
+        recipes=("test-image-python",),
     ),
     "the benchmarks": Part(("benchmarks/*",), ("*benchmark*", *PAGES)),
     "other pages": Part(("*.md",), PAGES),

@@ -31,6 +31,7 @@ EVERY_PART = [
     ["coverage"],
     ["test-stories"],
     ["test-add-ons", *add_ons.NAMES],
+    ["test-image-python"],
     ["test-lowest"],
     ["test-readme"],
     ["soak", "short"],

@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import yaml
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
@@ -20,7 +21,6 @@ GATE = [
     "trex demo",
     "just test",
     "just check",
-    "just test-image-python",
     "just check-sdk",
     "just test-slow",
 ]
@@ -29,6 +29,7 @@ FULL = [
     "just coverage",
     "just test-stories",
     "just test-add-ons",
+    "just test-image-python",
     "just test-lowest",
     "just test-readme",
 ]
@@ -85,7 +86,8 @@ def checkout(tmp_path):
 
 def test_the_gate_runs_the_readme_and_the_checks(checkout):
     assert checkout.run(".ci/run").returncode == 0
-    assert checkout.calls("provide", "trex", "just") == ["provide gate", *GATE]
+    assert checkout.calls("trex", "just") == GATE
+    assert checkout.calls("provide", "just") == ["provide gate", *GATE[1:]]  # the demo needs none
 
 
 def test_the_gate_stops_at_a_failed_part(checkout):
@@ -96,7 +98,17 @@ def test_the_gate_stops_at_a_failed_part(checkout):
 @pytest.mark.parametrize("failing", ["", *FULL])
 def test_the_full_run_goes_on_and_fails_at_the_end(checkout, failing):
     assert checkout.run(".ci/run", "--full", failing=failing).returncode == bool(failing)
-    assert checkout.calls("provide", "trex", "just") == ["provide gate", "provide full", *FULL]
+    assert checkout.calls("trex", "just") == FULL
+    assert checkout.calls("provide", "just") == ["provide gate", "provide full", *FULL[1:]]
+
+
+def test_the_scheduled_jobs_are_the_parts_of_the_full_run_the_mutants_and_the_soak(checkout):
+    workflow = yaml.safe_load((ROOT / ".github/workflows/full.yml").read_text())
+    calls = []
+    for part in workflow["jobs"]["part"]["strategy"]["matrix"]["part"]:
+        assert checkout.run(".ci/run", "--full", part).returncode == 0
+        calls += checkout.calls("trex", "just")
+    assert calls == [*FULL, "just mutants", "just soak short"]
 
 
 def test_since_a_commit_the_gate_comes_first_and_then_what_has_changed(checkout, tmp_path):
@@ -106,8 +118,8 @@ def test_since_a_commit_the_gate_comes_first_and_then_what_has_changed(checkout,
     for failing in ("", since):
         ran = checkout.run(".ci/run", "--full", "--since", "HEAD", failing=failing)
         assert ran.returncode == bool(failing)
-        calls = checkout.calls("provide", "trex", "just")
-        assert calls == ["provide gate", "provide full", *GATE, since]
+        assert checkout.calls("trex", "just") == [*GATE, since]
+        assert checkout.calls("provide") == ["provide gate", "provide full"]
     ran = checkout.run(".ci/run", "--full", "--since", "v9")
     assert ran.returncode == 2 and "no commit 'v9'" in ran.stderr
     assert checkout.calls("provide", "trex", "just") == []

@@ -6,17 +6,16 @@ import fcntl
 import re
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from tests.helpers.releases import versions_from
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.tree import is_of
 from tests.tooling import tiers
 from tests.tooling.features import FEATURES, QUICK_OF_FEATURES
-from trex_paxos.version import OLDEST_PEER
 
 ROOT = Path(__file__).parents[2]
 LIST_TIERS = """
@@ -51,9 +50,30 @@ def in_gate(tier_of):
     return {name for name, tier in tier_of.items() if tier in ("quick", "short", "slow")}
 
 
-def test_the_gate_has_a_test_of_each_feature(tier_of):
-    gate = set(map(tiers.function_of, in_gate(tier_of)))
-    assert {feature for feature, test in FEATURES.items() if f"tests/{test}" not in gate} == set()
+def test_each_feature_has_a_story_in_every_full_run_and_a_short_one_in_the_gate(tier_of):
+    times, stories = tiers.read_times(), {f"tests/{test}" for test in FEATURES.values()}
+    run = {name for name, tier in tier_of.items() if tier not in ("long", "add_on")}
+    assert stories - set(map(tiers.function_of, run)) == set()
+    short = {name for name in stories if times.get(name, 0.0) <= tiers.STORY_S_MAX}
+    assert short - set(map(tiers.function_of, in_gate(tier_of))) == set()
+
+
+def test_the_gate_fits_its_budget(tier_of):
+    times, gate = tiers.read_times(), set(map(tiers.function_of, in_gate(tier_of)))
+    total_s = sum(times.get(function, 0.0) for function in gate)
+    assert total_s <= tiers.GATE_S_MAX, "make a test of the gate faster, or take one out"
+
+
+def test_the_gate_kills_three_quarters_of_the_backbones_mutants(tier_of):
+    gate, kills = set(map(tiers.function_of, in_gate(tier_of))), tiers.kills()
+    share = sum(kills[function] for function in gate) / kills.total()
+    assert share >= 0.75, "give more mutants a cheap test"
+
+
+def test_the_gate_imports_each_file_that_has_one_of_its_tests(tier_of):
+    files = {name.partition("::")[0] for name in tier_of}
+    needed = {name.partition("::")[0] for name in tier_of if tier_of[name] in ("short", "slow")}
+    assert needed <= set(filter(tiers.has_other_gate_tests, files)) < files
 
 
 def test_the_readmes_command_has_a_test_of_each_feature(tier_of):
@@ -78,13 +98,13 @@ def test_the_gate_has_paxos_the_journal_and_one_upgrade_from_the_last_release(ti
     whole = (
         "tests/core/paxos/",
         "tests/engine/test_file_trace.py",
-        "tests/voters/storage/test_journal",
+        "tests/voters/storage/test_journal.py",
+        "tests/voters/storage/test_journal_faults.py",
     )
     assert [name for name in tier_of if name.startswith(whole) and tier_of[name] == "full"] == []
     upgrades = sorted(name for name in gate if "test_rolling_upgrade.py" in name)
     assert [name.partition("::")[2] for name in upgrades] == [
-        f"test_all_nodes_are_upgraded_and_taken_back_without_a_failed_write[{number}]"
-        for number in versions_from(OLDEST_PEER)
+        "test_all_nodes_are_upgraded_and_taken_back_without_a_failed_write"
     ]
 
 
@@ -132,6 +152,13 @@ def test_every_full_run_has_the_add_ons_tests_of_upgrades(tier_of):
 def test_risk_and_time_decide_the_tier(test, expected):
     times = (0.0, tiers.SHORT_S_MAX, tiers.SHORT_S_MAX + 0.1)
     assert [tiers.tier_of(f"tests/{test}", seconds) for seconds in times] == expected
+
+
+def test_a_story_or_a_killer_of_mutants_is_in_the_gate_only_while_it_is_cheap(monkeypatch):
+    killer, story = "tests/test_some.py::test_one", f"tests/{FEATURES['IPv6']}"
+    monkeypatch.setattr(tiers, "kills", lambda: Counter({killer: 3}))
+    for test, limit_s in ((killer, 3 * tiers.MUTANT_S_MAX), (story, tiers.STORY_S_MAX)):
+        assert [tiers.tier_of(test, limit_s + more_s) for more_s in (0, 0.1)] == ["slow", "full"]
 
 
 def test_a_record_adds_up_cases_shares_fixtures_and_keeps_the_tests_that_did_not_run(tmp_path):
