@@ -58,7 +58,7 @@ QUICK = (
 imports no other file of tests, because that takes a slow machine a minute. Keep the command near
 two minutes on two cores, and list only tests that pass on a slow and busy machine."""
 ALWAYS_IN_GATE = (
-    # Consensus and durability.
+    # Consensus, durability and the ring.
     "tests/core/paxos/",
     "tests/simulation/test_swarm.py::test_a_short_swarm",
     "tests/core/engine/test_simulation.py::test_a_short_simulation",
@@ -70,6 +70,7 @@ ALWAYS_IN_GATE = (
     "tests/e2e/faults/test_durable.py::test_kill_9_of_all_five",
     "tests/e2e/faults/test_linear.py::test_voters_that_come_and_go",
     "tests/voters/recovery/test_in_place.py::test_the_library_wakes_a_recovery",
+    "tests/voters/server/test_even_ring.py::test_the_setting_precedes_a_member",
     "tests/cli/test_restore.py::test_keys_come_back_while_leases_and_locks_stay",
     # Access control.
     "tests/doors/",
