@@ -12,8 +12,6 @@ from tests.e2e.recovery.site import FAR, SOON_S, eventually
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.voters import NotGranted, OutcomeUnknown, Rejected
 
-pytestmark = pytest.mark.full
-
 ONE = pytest.mark.parametrize("site", [{"voters": 1}], ids=["one"], indirect=True)
 DAY_S = 24 * 3600
 LONG_MS = 600_000
@@ -305,6 +303,7 @@ async def test_a_dormant_voter_serves_no_read_or_backup(site):
     assert told.code == 4 and "trex voters add" in told.text, told
 
 
+@pytest.mark.full
 async def test_the_old_releases_add_wakes_no_recovery(site, old):
     await site.form()
     await start_dormant(site)
