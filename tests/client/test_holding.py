@@ -193,6 +193,17 @@ async def test_strict_member_stands_by_and_an_unclear_result_is_reported_once(he
     assert ("client.member.lost", f"member {ID!r} is standby") in events
 
 
+async def test_strict_member_is_marked_and_has_room_for_as_many_attributes(here):
+    answers, attributes = [True], {f"a{number}": "1" for number in range(57)}
+    options = KEPT | FAST | {"grace_s": None, "strict": True, "check": lambda: answers[-1]}
+    async with client_of(here) as client, client.registered(ID, attributes=attributes, **options):
+        assert marks_of(await shown_as(client, "up")).strict
+        answers.append(False)
+        await shown_as(client, "standby")
+        await client.update(ID, state="draining")
+        assert len((await client.member(ID)).attributes) == 64
+
+
 async def test_up_by_a_tool_that_knows_no_marks_ends_any_set_state(here):
     async with client_of(here) as client, client.registered(ID, **KEPT):
         for state in ("draining", "down", "joining"):

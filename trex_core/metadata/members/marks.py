@@ -67,7 +67,7 @@ class Marks(msgspec.Struct, frozen=True, kw_only=True):
     set_at_ms: int = 0
     """When the operator has set that state, like ``since_ms``; 0 if unknown."""
     strict: bool = False
-    """True for a strict member that is registered over HTTP, where no holder remembers that."""
+    """True for a strict member. In 0.15.0, only a registration over HTTP writes this mark."""
     agent: str = ""
     """The name of the agent at whose socket the member is registered; "" if there is none."""
 

@@ -355,7 +355,7 @@ class Holder:
         """Make ``found`` what it should be. Returns False at once if it is that already."""
         if found is None and self._grace_ms and not self.has_joined.is_set():
             await check_voters(self._client.driver, self._id, self._left_s())
-        marks = self._marks_to_keep(found)
+        marks = replace(self._marks_to_keep(found), strict=self._options.rules.is_strict)
         if self._holds:
             self._note_marks(marks)
         if found and found.joined_slot == self._joined_slot:
