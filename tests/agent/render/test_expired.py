@@ -7,6 +7,7 @@ from tests.agent.render.test_template import facts, member
 from trex_paxos.agent.render.expired import ExpiredMembers, with_expired
 from trex_paxos.client.deliveries import Reset, SlotChanges
 from trex_paxos.core.metadata.commands import Change, Lease
+from trex_paxos.core.metadata.members.marks import Marks, with_marks
 
 
 @pytest.fixture
@@ -16,8 +17,8 @@ def expired():
     return expired
 
 
-def ending(name, ttl_s=10, state="up", writer=None):
-    row = replace(member(name, state=state), lease=7)
+def ending(name, ttl_s=10, state="up", writer=None, attributes=None):
+    row = replace(member(name, state=state, attributes=attributes), lease=7)
     changes = Change("member", name, row, None), Change("lease", "7", Lease(ttl_s * 1000, 7), None)
     return SlotChanges(9, changes, writer)
 
@@ -56,6 +57,12 @@ def test_an_old_expiry_does_not_count_if_the_ring_empties_unobserved(expired):
 def test_a_member_that_left_on_purpose_does_not_count(expired, delivery):
     expired.note(delivery, 0)
     assert listed(expired, 0) == []
+
+
+def test_a_strict_member_does_not_count(expired):
+    for name, strict in (("web/1", True), ("web/2", False)):
+        expired.note(ending(name, attributes=with_marks({}, Marks(grace_ms=0, strict=strict))), 0)
+    assert listed(expired, 0) == ["web/2"]
 
 
 def test_a_member_that_has_returned_is_forgotten(expired):

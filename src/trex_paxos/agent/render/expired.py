@@ -2,7 +2,8 @@
 
 In an outage, the leases of a ring expire one by one, and a rendered file follows each removal. The
 ring's last members would then be only the server whose lease expired last, and that server would
-get all requests. So they also include the members that expired shortly before.
+get all requests. So they also include the members that expired shortly before. A strict member is
+never included, because it may be a primary that has been replaced since.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from trex_paxos.agent.render.empty_rings import Rings
 from trex_paxos.agent.render.template import Facts
 from trex_paxos.client.deliveries import Reset, SlotChanges
 from trex_paxos.core.metadata.commands import Lease, Member
+from trex_paxos.core.metadata.members.marks import STRICT
 from trex_paxos.core.metadata.rings.specs import RingSpecs, ring_name_of
 
 RECENT_MS_MAX: Final = 60_000
@@ -59,7 +61,8 @@ class ExpiredMembers:
             while ring and next(iter(ring.values())).recent_until_s < now_s:
                 ring.popitem(last=False)
             has_lost_lease = old.lease in ttls_ms if self._sees_leases else bool(old.lease)
-            if may_be_expiry and has_lost_lease and old.state == "up" and change.new is None:
+            may_serve = old.state == "up" and STRICT not in old.attributes
+            if may_be_expiry and has_lost_lease and may_serve and change.new is None:
                 recent_ms = min(ttls_ms.get(old.lease, RECENT_MS_MAX), RECENT_MS_MAX)
                 ring[old.id] = _Expiry(old, now_s + recent_ms / 1000)
 
