@@ -13,11 +13,10 @@ LOOP = "{% for m in serving('web') %}LINE\n{% endfor %}"
 
 
 def fleet(size):
-    """Only the second half has a ``share`` and usable ``tags``. The last member is the primary."""
+    """Only the second half has a ``share`` and usable ``tags``."""
     members = []
     for at in range(size):
         attributes = {"share": "3", "tags": "1"} if at >= size // 2 else {"tags": '"a b"'}
-        attributes["primary"] = "true" if at == size - 1 else "false"
         members.append(member(f"web/{at:04}", attributes=attributes, zone="ab"[at % 2]))
     return facts(*members, **{f"{each.id}/limit": "1" for each in members})
 
@@ -63,7 +62,6 @@ def cost(source, state):
         "{{ serving('web') | sort(attribute='zone,attributes.share') | length }}",
         "{{ serving('web') | groupby('attributes.share') | length }}",
         "{{ (serving('web') | max(attribute='attributes.share')).id }}",
-        "{{ (serving('web') | selectattr('attributes.primary') | first).id }}",
     ],
 )
 def test_the_cost_is_linear(source):
@@ -129,15 +127,6 @@ def test_a_mistake_in_a_loop_fails_the_file_although_members_are_skipped():
 def test_changing_a_list_does_not_change_the_next_one():
     line = "{% set peers = serving('web') %}{% set _ = peers.remove(m) %}{{ peers | length }}"
     assert for_each(line).text(fleet(3)) == b"2\n2\n2\n"
-
-
-def test_a_long_search_for_a_flag_leaves_printed_text_true():
-    source = (
-        "{% set x = serving('web')[-2].attributes.primary %}{% if x %}{{ x }} {% endif %}"
-        "{{ (serving('web')[:-2] + serving('web')[-1:]) | selectattr('attributes.primary')"
-        " | map(attribute='id') | first }}"
-    )
-    assert FileTemplate(source, "t").text(fleet(20)) == b"false web/0019"
 
 
 ENDLESS = (

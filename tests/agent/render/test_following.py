@@ -101,17 +101,6 @@ async def test_new_rings_and_keys_are_listed(ports, file, way):
         await holds(file, "['db', 'web'] {'b': 'c'}")
 
 
-async def test_a_key_that_stays_true_is_logged_once(ports, file, caplog):
-    await ports.admin.put("gzip", "off")
-    source = "{% if config.gzip %}{{ config.gzip }}{% endif %} " + SERVERS
-    async with rendering(await source_of(ports, file, "own"), file, source):
-        await holds(file, "off a:1")
-        await ports.admin.join("web/2", address="b:2")
-        await holds(file, "off a:1 b:2")
-    (warning,) = (each for each in caplog.records if event_of(each) == "render.flag.doubted")
-    assert "'gzip'" in warning.getMessage()
-
-
 @pytest.mark.parametrize("way", ["own", "via", "limited"])
 async def test_an_empty_ring_keeps_the_members_that_expired_one_by_one(ports, file, way):
     async def expire(name):

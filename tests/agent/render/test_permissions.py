@@ -22,7 +22,7 @@ on_linux = pytest.mark.skipif(not IS_LINUX, reason="ACLs are kept only on Linux"
     [
         ("{{ config.color }}", 0o022, 0o640),
         ("{{ keys('').color }}", 0o000, 0o640),
-        ("red{{ config.secret if var.get('later', '') }}", 0o022, 0o640),
+        ("red{{ config.secret if 'later' in var }}", 0o022, 0o640),
         ("{{ config.color }}", 0o077, 0o600),
         ("red{{ rings()[:0] | join }}", 0o022, 0o644),
     ],

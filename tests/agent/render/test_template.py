@@ -209,7 +209,7 @@ def tagged(*tags):
         "'a' in m.attributes.tags",
         "'tags' in m.attributes and m.attributes.tags == 'a, B'",
         "m.attributes.tags in ['a, B']",
-        "m.attributes.tags and m.attributes.tags.startswith('a,')",
+        "m.attributes.tags is defined and m.attributes.tags.startswith('a,')",
         "'a' in m.attributes.get('tags', '').split(',')",
         "'b' in (m.attributes.tags | default('') | lower).split(',') | map('trim')",
     ],
@@ -230,7 +230,8 @@ def test_only_the_parts_that_are_words_can_be_printed():
 
 
 def test_no_filter_or_method_prints_unsafe_text_or_freezes_the_file():
-    uses = [f"x | {name}" for name in FILTERS]
+    uses = [f"x | {name}" for name in FILTERS if not name.startswith(("select", "reject"))]
+    uses += ["x | select('string') | join", "x | reject('none') | join"]
     uses += [f"x.{name}()" for name in dir(str) if not name.startswith("_")]
     uses += ["x + 'a'", "'a' + x", "x * 2", "x[1:]", "x in 'abc'", "'-'.join([x])", "x.split"]
     uses += ["'{:>9}'.format(x)", "{x: 1} | tojson", "x | reverse | join", "config.get(x, 1)"]

@@ -2,9 +2,9 @@
 
 from tests.mutants.tree import one
 
+BARE_TESTS = "src/trex_paxos/agent/render/bare_tests.py"
 EMPTY_RINGS = "src/trex_paxos/agent/render/empty_rings.py"
 EXPIRED = "src/trex_paxos/agent/render/expired.py"
-FLAGS = "src/trex_paxos/agent/render/flags.py"
 TARGET = "src/trex_paxos/agent/render/target.py"
 PERMISSIONS = "src/trex_paxos/agent/render/permissions.py"
 MEMBERS = "src/trex_paxos/agent/render/members.py"
@@ -16,7 +16,7 @@ OF_TEMPLATE = "agent/render/test_template.py::test_"
 OF_FOLLOWING = "agent/render/test_following.py::test_"
 OF_EMPTY = "agent/render/test_empty_rings.py::test_"
 OF_EXPIRED = "agent/render/test_expired.py::test_"
-OF_FLAGS = "agent/render/test_flags.py::test_"
+OF_BARE_TESTS = "agent/render/test_bare_tests.py::test_"
 OF_PERMISSIONS = "agent/render/test_permissions.py::test_"
 NO_PATH = OF_TEMPLATE + "no_path_leads_to_text_that_is_no_word"
 NO_JSON_PATH = "agent/render/test_filters.py::test_json_brings_only_plain_words_into_a_file"
@@ -135,20 +135,36 @@ MUTANTS = (
         OF_EXPIRED + "a_member_counts_for_one_lease_before_the_last_left",
     ),
     one(
-        "render-default-over-false",
-        "a default does not replace false",
-        FLAGS,
-        "if value._purpose is Purpose.DEFAULT:",
-        "if False:",
-        OF_FLAGS + "a_default_replaces_only_an_empty_value",
+        "render-expired-strict",
+        "a replaced primary does not return",
+        EXPIRED,
+        " and STRICT not in old.attributes",
+        "",
+        OF_EXPIRED + "a_strict_member_does_not_count",
     ),
     one(
-        "render-print-flips-flag",
-        "printing a flag elsewhere does not turn it on",
-        FLAGS,
-        "if purpose == Purpose.FLAG.value:",
-        "if False:",
-        OF_FLAGS + "printing_a_flag_elsewhere_does_not_change_its_test",
+        "render-strict-unmarked",
+        "a replaced primary does not return",
+        "src/trex_paxos/client/holding/holder.py",
+        "strict=self._options.rules.is_strict",
+        "strict=False",
+        "client/test_holding.py::test_strict_member_is_marked_and_has_room_for_as_many_attributes",
+    ),
+    one(
+        "render-bare-test",
+        "`false` never counts as true",
+        "src/trex_paxos/agent/render/compiling.py",
+        "            _refuse_bare_tests(tree, name)\n",
+        "",
+        OF_BARE_TESTS + "the_error_has_every_line_and_the_remedies",
+    ),
+    one(
+        "render-bare-test-of-later-text",
+        "`false` never counts as true",
+        BARE_TESTS,
+        "old | value, True",
+        "old | value, False",
+        OF_BARE_TESTS + "text_is_rejected_wherever_a_boolean_works",
     ),
     one(
         "render-keys-for-all",
