@@ -14,17 +14,22 @@ from __future__ import annotations
 
 import argparse
 import fcntl
+import glob
 import os
 import pwd
 import re
+import shlex
 import shutil
+import string
 import subprocess
 import sys
 import tempfile
 import time
 import zipfile
+from collections import defaultdict
+from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 LINK: Final = Path("/opt/trex")
 VERSIONS: Final = Path("/opt/trex-versions")
@@ -50,6 +55,12 @@ OURS: Final = (
 )
 """What an install puts into an environment. Nothing else is ever deleted."""
 
+ASSIGNMENT: Final = re.compile(
+    r"""^[ \t]*(\w+)[ \t]*=[ \t]*(?:'([^']*)'|"((?:[^"\\]|\\.)*)"|((?:[^\n\\]|\\.)*))""",
+    re.MULTILINE | re.DOTALL,
+)
+"""A variable in an ``EnvironmentFile``: its value is in single quotes, double quotes or none."""
+
 IMPORT_ALL: Final = """
 import importlib, pkgutil, trex_paxos
 import duckdb, uvloop  # imported only when they are first used
@@ -73,11 +84,11 @@ class InstallError(Exception):
     """A step has failed. The text is for the operator."""
 
 
-def run(*command: str | Path, limit_s: float = STEP_S) -> None:
+def run(*command: str | Path, limit_s: float = STEP_S, **options: Any) -> None:  # noqa: ANN401
     """Run a program. Raises :class:`InstallError` unless the program ends with 0."""
     name = " ".join(map(str, command[:NAMED_WORDS]))
     try:
-        code = subprocess.call(command, stdin=subprocess.DEVNULL, timeout=limit_s)
+        code = subprocess.call(command, stdin=subprocess.DEVNULL, timeout=limit_s, **options)
     except subprocess.TimeoutExpired:
         raise InstallError(f"`{name}` did not end within {limit_s} s") from None
     except OSError as error:
@@ -194,6 +205,73 @@ def try_out(environment: Path) -> None:
         ) from None
 
 
+def properties_of(unit: str) -> defaultdict[str, str]:
+    """What systemd knows of ``unit``, including the operator's changes. A property with several
+    values has a line for each."""
+    found: defaultdict[str, str] = defaultdict(str)
+    with tempfile.TemporaryFile("w+") as shown:
+        run("systemctl", "show", unit, stdout=shown)
+        shown.seek(0)
+        for name, _, value in (line.partition("=") for line in shown):
+            found[name] = f"{found[name]}\n{value}".strip()
+    return found
+
+
+def variables_in(file: Path) -> dict[str, str]:
+    """The variables of an ``EnvironmentFile``, as systemd reads them."""
+    found = {}
+    for name, single, double, bare in ASSIGNMENT.findall(file.read_text(errors="replace")):
+        quoted = re.sub(r'\\(?:\n|(["\\`$]))', r"\1", double)
+        found[name] = single or quoted or re.sub(r"\\(?:\n|(.))", r"\1", bare.rstrip())
+    return found
+
+
+def variables_of(unit: defaultdict[str, str]) -> dict[str, str]:
+    """The environment of the unit with these properties."""
+    assignments = [f"PATH={os.defpath}"]
+    with suppress(OSError):  # only a running unit shows what systemd adds, such as STATE_DIRECTORY
+        running = Path(f"/proc/{unit['MainPID']}/environ").read_bytes()
+        assignments += os.fsdecode(running).split("\0")
+    assignments += shlex.split(unit["Environment"])
+    found = dict(each.split("=", 1) for each in assignments if "=" in each)
+    for pattern in re.findall(r"(.+) \(ignore_errors=\w+\)", unit["EnvironmentFiles"]):
+        for file in sorted(glob.glob(pattern)):  # noqa: PTH207 - the pattern is absolute
+            found |= variables_in(Path(file))
+    return found
+
+
+def identity_of(unit: defaultdict[str, str]) -> dict[str, Any]:
+    """The options of ``subprocess`` for the user and the groups of that unit."""
+    name = unit["User"] or "0"
+    user = pwd.getpwuid(int(name)) if name.isdecimal() else pwd.getpwnam(name)
+    names = (unit["Group"] or str(user.pw_gid), *unit["SupplementaryGroups"].split())
+    group, *others = (int(each) if each.isdecimal() else each for each in names)
+    others += os.getgrouplist(user.pw_name, user.pw_gid)
+    return {"user": user.pw_uid, "group": group, "extra_groups": others}
+
+
+def check_agent(environment: Path, name: str) -> None:
+    """Raise :class:`InstallError` if the unit ``name`` is enabled, and ``environment`` rejects its
+    settings or templates. The agent would meet that version at its next start, such as a reboot."""
+    unit = properties_of(name)
+    if not unit["UnitFileState"].startswith("enabled"):
+        return
+    # All options of `trex agent run` take a value.
+    file = re.search(r" agent run (?:--[\w-]+[= ]\S+ )*(.+?) (?:--|;)", unit["ExecStart"])
+    if not file:
+        print(f"{name} is not checked, because its ExecStart is not `trex agent run FILE`.")
+        return
+    variables = variables_of(unit)
+    path = Path(unit["WorkingDirectory"], string.Template(file[1]).safe_substitute(variables))
+    try:
+        command = (environment / "bin/trex", "agent", "check", path)
+        run(*command, env=variables, cwd="/", stdout=subprocess.DEVNULL, **identity_of(unit))
+    except (InstallError, KeyError) as error:  # the user or a group may not exist
+        raise InstallError(
+            f"{name} is enabled, but has not passed the new version's check: {error}"
+        ) from None
+
+
 def point_to(environment: Path) -> None:
     """Switch the link."""
     draft = VERSIONS / "link"
@@ -277,25 +355,29 @@ def add_user() -> None:
         run("useradd", "--system", "--shell", "/usr/sbin/nologin", "trex")
 
 
-def install(wheels: Path, units: list[str]) -> None:
-    """Install ``wheels`` beside the version that runs, switch to them, and restart ``units``."""
+def install(wheels: Path, units: list[str], *, is_recovery: bool = False) -> None:
+    """Install ``wheels`` beside the version that runs, switch to them, and restart ``units``.
+    Only an upgrade checks the agents, whose settings must not hold up a recovery or a reinstall."""
     check_unmasked(units)
     version = trex_wheel(wheels).name.split("-")[1]
     name = f"{version}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-"
     new = Path(tempfile.mkdtemp(prefix=name, dir=VERSIONS))
     new.chmod(0o755)
     old = LINK.resolve() if exists(LINK) else None
+    is_repeated = content_of(wheels) == content_of(LINK / "wheel")
     try:
         add_user()
         build(new, wheels)
         try_out(new)
+        if old is not None and not (is_repeated or is_recovery):
+            for agent in AGENTS:
+                check_agent(new, agent)
     except (InstallError, OSError) as error:
         raise InstallError(
             f"{error}. {LINK} and the units are as before. Mend the cause above, and try again"
         ) from None
 
     # Reinstalling the same version must not discard the previous one, which a downgrade needs.
-    is_repeated = content_of(wheels) == content_of(LINK / "wheel")
     if is_repeated and exists(LINK / "previous"):
         (new / "previous").symlink_to((LINK / "previous").resolve())
     elif old is not None and not is_repeated:
@@ -355,7 +437,7 @@ def remove_unused() -> None:
 def main() -> None:
     """Run the command line."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("action", choices=("install", "back"))
+    parser.add_argument("action", choices=("install", "recover", "back"))
     parser.add_argument("wheels", type=Path, help="the folder with the wheels")
     parser.add_argument("units", nargs="*", help="the units to restart")
     given = parser.parse_args()
@@ -366,7 +448,10 @@ def main() -> None:
     except BlockingIOError:
         raise InstallError("another install is running. Wait for its end") from None
     try:
-        (install if given.action == "install" else go_back)(given.wheels, given.units)
+        if given.action == "back":
+            go_back(given.wheels, given.units)
+        else:
+            install(given.wheels, given.units, is_recovery=given.action == "recover")
     finally:
         remove_unused()
     print(f"{os.uname().nodename}: {LINK} is {LINK.resolve()}")

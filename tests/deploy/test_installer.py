@@ -8,6 +8,7 @@ from __future__ import annotations
 import importlib.util
 import mmap
 import os
+import pwd
 import shutil
 import subprocess
 import sys
@@ -52,6 +53,9 @@ class Server:
         self.script.run, self.script.build, self.script.unit_is = self.run, self.build, self.unit_is
         self.script.try_out = self.try_out
         self.script.add_user = lambda: None
+        self.shown: dict[str, str] = {}
+        """By unit, the output of `systemctl show`."""
+        self.checks: list[tuple[tuple, dict]] = []
 
     def linked(self):
         return (self.link / "bin/trex").read_text() if self.link.exists() else None
@@ -87,10 +91,16 @@ class Server:
     def unit_is(self, state, _unit):
         return self.has_failed if state == "failed" else self.runs is not None
 
-    def run(self, program, verb, *words, **_limit):
+    def run(self, program, verb, *words, **options):
         if program == "rm":
             self.real_run(program, verb, *words)
             return
+        if verb == "show":
+            options["stdout"].write(self.shown.get(words[0], "UnitFileState=\n"))
+            return
+        if verb == "agent":
+            self.checks.append(((program.read_text(), *map(str, words)), options))
+            program = "check"
         if verb == "stop":
             self.runs, self.has_failed = None, self.has_failed or self.fails_at == "snapshot"
         self.step(verb if program == "systemctl" else program)
@@ -168,6 +178,53 @@ def test_if_the_second_agent_refuses_its_reload_the_first_goes_back(server, monk
         server.script.install(server.wheels("b"), list(versions))
     assert ("reload", "b") in server.steps
     assert set(versions.values()) == {server.linked()} == {"a"}
+
+
+def shown(state="enabled", arguments="/etc/trex/agent.d", more=""):
+    start = f"path=/opt/trex/bin/trex ; argv[]=/opt/trex/bin/trex agent run {arguments}"
+    return f"ExecStart={{ {start} ; ignore_errors=no ; pid=0 }}\nUnitFileState={state}\n{more}"
+
+
+@pytest.mark.parametrize("unit", ["trex-agent", "trex-proxy-agent"])
+def test_an_enabled_agent_that_the_new_version_rejects_stops_the_upgrade(server, unit):
+    server.shown[unit], server.fails_at = shown(), "check"
+    with pytest.raises(server.script.InstallError, match=f"{unit} is enabled"):
+        server.install("b")
+    assert [command for command, _ in server.checks] == [("b", "check", "/etc/trex/agent.d")]
+    assert server.steps[-1] == ("check", "a") and server.all_is("a") and server.kept() == ["a"]
+    server.install("b")
+    assert server.all_is("b")
+
+
+def test_only_an_upgrade_checks_the_agents(server, monkeypatch):
+    server.shown["trex-agent"] = shown("disabled")
+    server.install("b")
+    server.shown["trex-agent"] = shown()
+    server.install("b")
+    server.back_from("b")
+    monkeypatch.setattr(sys, "argv", ["install.py", "recover", str(server.wheels("c")), UNIT])
+    monkeypatch.setattr(os, "umask", lambda _: None)
+    server.script.main()
+    assert server.all_is("c") and not server.checks
+
+
+@pytest.mark.parametrize("arguments", ["--run-dir /a --config=/b ${DIR}", "/my dir --run-dir /a"])
+def test_an_agent_is_checked_with_the_user_and_the_variables_of_its_unit(server, arguments):
+    file = server.place / "agent.env"
+    file.write_text("""# A=no\nB = x y \nC="1\\"\n2"\nD='\\$'\nE=a\\\nb\\$\nF=\n""")
+    settings = (
+        "MainPID=0\nUser=nobody\nGroup=web\nSupplementaryGroups=77\n"
+        'Environment=A=1 B=2 "DIR=/my dir"\n'
+        f"EnvironmentFiles={file} (ignore_errors=no)\nEnvironmentFiles=/gone (ignore_errors=yes)\n"
+    )
+    server.shown["trex-agent"] = shown(arguments=arguments, more=settings)
+    server.install("b")
+    ((command, options),) = server.checks
+    assert command == ("b", "check", "/my dir")
+    assert (options["user"], options["group"]) == (pwd.getpwnam("nobody").pw_uid, "web")
+    assert 77 in options["extra_groups"]
+    expected = {"A": "1", "B": "x y", "C": '1"\n2', "D": "\\$", "E": "ab$", "F": ""}
+    assert expected.items() <= options["env"].items()
 
 
 def test_a_unit_that_had_failed_before_is_mended(server):

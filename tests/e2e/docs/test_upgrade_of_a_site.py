@@ -220,6 +220,15 @@ def check_one_machine_without_python_stops_the_upgrade_at_once(site):
     assert [site.pid_of(unit) for unit in UNITS] == before
 
 
+def check_a_rejected_template_stops_the_upgrade_of_its_machine(site):
+    template, link = "/etc/trex/agent.d/upstream.j2", "readlink /opt/trex"
+    before = site.operator.on("app1", link)
+    site.operator.on("app1", f"sed -i '1i {{{{ 1 if config.step }}}}' {template}")
+    site.operator.refused("install_on app1", "upstream.j2, line 1")
+    assert site.operator.on("app1", link) == before
+    site.operator.on("app1", f"sed -i 1d {template}")
+
+
 def check_the_upgrades_disturb_nothing(site):
     leases, tokens = site.leases(), until(site.tokens)
     steps = (WITH_AGENT, VERSION), (BACK, OLDEST_PEER), (WITH_AGENT, VERSION)
@@ -259,5 +268,6 @@ def test_the_site_is_upgraded_goes_back_is_upgraded_again_and_recovers(tmp_path)
             operator.on(OWN, "cp -a ~/trex/venv ~/old-venv")
             with operator.writing("~/old-venv/bin/python"):
                 check_one_machine_without_python_stops_the_upgrade_at_once(site)
+                check_a_rejected_template_stops_the_upgrade_of_its_machine(site)
                 check_the_upgrades_disturb_nothing(site)
             check_a_recovery_needs_no_restart(site)
