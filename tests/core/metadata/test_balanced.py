@@ -58,7 +58,7 @@ def in_zones(*sizes):
 def test_known_answers_of_explicit_tokens():
     names = ("a1", "a2", "a3", "b1", "b2", "b3", "c1", "c2")
     members = [member(name, name[0], tokens=(10 * at,)) for at, name in enumerate(names)]
-    assert [Ring.of(members, factor, "balanced").replicas_at(0) for factor in range(1, 8)] == [
+    assert [Ring.of(members, factor, "balanced", 8).replicas_at(0) for factor in range(1, 8)] == [
         ("a1",),
         ("a1", "b1"),
         ("a1", "b1", "c1"),
@@ -67,11 +67,11 @@ def test_known_answers_of_explicit_tokens():
         ("a1", "a2", "b1", "b2", "c1", "c2"),
         ("a1", "a2", "a3", "b1", "b2", "c1", "c2"),
     ]
-    assert Ring.of(members, 4, "balanced").replicas_at(61) == ("c2", "a1", "a2", "b1")
+    assert Ring.of(members, 4, "balanced", 8).replicas_at(61) == ("c2", "a1", "a2", "b1")
 
 
 def test_known_answers_of_derived_tokens():
-    held = Ring.of([*in_zones(4, 3, 1), member("alone")], 5, "balanced")
+    held = Ring.of([*in_zones(4, 3, 1), member("alone")], 5, "balanced", 8)
     assert [held.replicas(f"users/{n}") for n in range(3)] == [
         ("a2", "b0", "a0", "c0", "alone"),
         ("a0", "c0", "a1", "b1", "alone"),
@@ -92,7 +92,7 @@ def test_known_answers_of_derived_tokens():
     ],
 )
 def test_no_zone_holds_more_copies_than_it_must(sizes, factor, copies):
-    for row in Ring.of(in_zones(*sizes), factor, "balanced").ranges():
+    for row in Ring.of(in_zones(*sizes), factor, "balanced", 8).ranges():
         assert sorted(Counter(name[0] for name in row.replicas).values()) == copies
 
 
@@ -150,19 +150,19 @@ def test_any_history_is_as_in_the_model(monkeypatch, seeds, jumps):
 
 @pytest.mark.parametrize(("old", "new"), list(itertools.permutations(ring.SPREADS, 2)))
 def test_a_change_of_the_spread_gives_the_ranges_that_differ(old, new):
-    before, after = (Ring.of(in_zones(4, 4), 4, spread) for spread in (old, new))
+    before, after = (Ring.of(in_zones(4, 4), 4, spread, 8) for spread in (old, new))
     _, delta = before.updated([setting("ring/spread", new)])
     assert delta.put and set(delta.put) == set(after.ranges()) - set(before.ranges())
 
 
 def test_an_empty_ring_has_no_replicas():
-    assert list(Ring.of([], 3, "balanced").ranges()) == [Range(0, TOKEN_MAX, ())]
+    assert list(Ring.of([], 3, "balanced", 8).ranges()) == [Range(0, TOKEN_MAX, ())]
 
 
 def test_any_two_changes_meet():
     """Each leave alone keeps the rules, but both together leave zone b without a member."""
     members = in_zones(20, 2)
-    held = Ring.of(members, 2, "balanced")
+    held = Ring.of(members, 2, "balanced", 8)
     first, second = (held.effect([change(each, None)]) for each in members[-2:])
     assert first.looked_at == ((0, TOKEN_MAX),) and first.meets(second)
 
@@ -195,7 +195,7 @@ def chunks_read(held, token):
     ids=["small zone", "no zone", "light member"],
 )
 def test_a_walk_jumps_to_a_rare_member(many, zone):
-    held = Ring.of([*many, member("rare", zone, tokens=(5,))], 3, "balanced")
+    held = Ring.of([*many, member("rare", zone, tokens=(5,))], 3, "balanced", 8)
     replicas, chunks = chunks_read(held, 6)
     assert replicas[2] == "rare" and chunks <= 3
 
@@ -204,13 +204,13 @@ def test_a_walk_jumps_to_a_rare_member(many, zone):
     "others", [in_zones(100), [member("a0", "a", weight=2000)]], ids=["many", "heavy"]
 )
 def test_a_walk_does_not_jump_while_that_costs_more(others):
-    held = Ring.of([*others, member("run", "b", tokens=tuple(range(200)))], 2, "balanced")
+    held = Ring.of([*others, member("run", "b", tokens=tuple(range(200)))], 2, "balanced", 8)
     assert held.replicas_at(0)[0] == "run"
     assert not held._balanced._index._sorted
 
 
 def test_a_change_that_places_no_data_keeps_the_index():
     members = in_zones(3, 1)
-    held = Ring.of(members, 3, "balanced")
+    held = Ring.of(members, 3, "balanced", 8)
     down = msgspec.structs.replace(members[0], state="down")
     assert held.with_changes([change(members[0], down)])._balanced is held._balanced

@@ -13,7 +13,9 @@ def ring_after(machine, commands):
     for command in commands:
         machine.apply(machine.state.slot + 1, c.encode_command(command))
     ring = machine.ring_named("")
-    assert list(ring.ranges()) == list(Ring.of(machine.state.members.values()).ranges())
+    assert list(ring.ranges()) == list(
+        Ring.of(machine.state.members.values(), tokens_per_weight=8).ranges()
+    )
     return ring
 
 

@@ -60,7 +60,7 @@ def test_changes_that_do_not_meet_move_the_same_ranges_whichever_is_done_first()
 
 
 def test_what_changes_the_rules_of_the_ring_depends_on_all_of_it():
-    ring = Ring.of([member("a"), member("b")])
+    ring = Ring.of([member("a"), member("b")], tokens_per_weight=8)
     effect = ring.effect([change(None, member("c"))])
     assert effect.looked_at == ((0, TOKEN_MAX),) and effect.holders == {"a", "b", "c"}
     assert {move.after for move in effect.moves} <= {
@@ -70,7 +70,9 @@ def test_what_changes_the_rules_of_the_ring_depends_on_all_of_it():
 
 
 def test_a_walk_may_begin_and_end_anywhere():
-    ring = Ring.of([member(name, tokens=(10 * at,)) for at, name in enumerate("abcd")], 2)
+    ring = Ring.of(
+        [member(name, tokens=(10 * at,)) for at, name in enumerate("abcd")], 2, tokens_per_weight=8
+    )
     runs = {row.end: ring._looked_at(row) for row in ring.ranges()}
     assert runs[10] == ((1, 20),)
     assert runs[30] == ((21, TOKEN_MAX), (0, 0))
@@ -103,7 +105,7 @@ def test_a_key_that_holds_no_plan_is_named(value):
 def test_each_kind_of_plan_changes_the_ring_as_it_will_when_it_is_finished():
     members = {name: member(name, "x") for name in "abcd"}
     members["e"] = member("e", "y", state="joining")
-    ring = Ring.of(members.values(), 2)
+    ring = Ring.of(members.values(), 2, tokens_per_weight=8)
     joins = Plan("join", "prepared", (), member="e")
     grows = Plan("move", "prepared", (), weight=3, member="b")
     assert {each for move in joins.effect(ring, members).moves for each in move.gained} == {"e"}
@@ -120,7 +122,7 @@ def test_a_member_is_judged_alone_whatever_lease_it_lives_on():
 
 
 def test_who_gains_a_range_fetches_it_and_gets_what_is_written_meanwhile():
-    ring = Ring.of([member(name) for name in "abc"], 2)
+    ring = Ring.of([member(name) for name in "abc"], 2, tokens_per_weight=8)
     holders = ring.replicas("key")
     token = key_token("key")
     moved = Move(token - 5, token, holders, ("d", holders[0]))

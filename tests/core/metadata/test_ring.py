@@ -103,12 +103,12 @@ def test_an_empty_ring_is_one_range_held_by_nobody():
 
 def test_joining_and_draining_own_nothing_up_and_down_do():
     states = ("joining", "up", "draining", "down")
-    held = Ring.of(member(state, state=state) for state in states)
+    held = Ring.of((member(state, state=state) for state in states), tokens_per_weight=8)
     assert {name for row in held.ranges() for name in row.replicas} == {"up", "down"}
 
 
 def test_a_key_belongs_to_the_first_token_at_or_above_its_own_and_wraps():
-    held = Ring.of([member("a", tokens=(100,)), member("b", tokens=(200,))], 1)
+    held = Ring.of([member("a", tokens=(100,)), member("b", tokens=(200,))], 1, tokens_per_weight=8)
     assert [held.replicas_at(t) for t in (0, 100, 101, 200, 201, TOKEN_MAX)] == [
         ("a",), ("a",), ("b",), ("b",), ("a",), ("a",),
     ]  # fmt: skip
@@ -122,9 +122,9 @@ def test_replicas_lie_in_different_zones_and_fill_up_from_the_same_when_there_ar
         member("a1", "a", tokens=(10,)), member("a2", "a", tokens=(20,)),
         member("a3", "a", tokens=(30,)), member("b1", "b", tokens=(40,)),
     ]  # fmt: skip
-    assert Ring.of(members, 2).replicas_at(0) == ("a1", "b1")
-    assert Ring.of(members, 3).replicas_at(0) == ("a1", "b1", "a2")
-    assert Ring.of(members, 3, "none").replicas_at(0) == ("a1", "a2", "a3")
+    assert Ring.of(members, 2, tokens_per_weight=8).replicas_at(0) == ("a1", "b1")
+    assert Ring.of(members, 3, tokens_per_weight=8).replicas_at(0) == ("a1", "b1", "a2")
+    assert Ring.of(members, 3, "none", 8).replicas_at(0) == ("a1", "a2", "a3")
 
 
 @pytest.mark.parametrize("spread", ["zone", "none"])
@@ -134,14 +134,14 @@ def test_ranges_that_are_derived_from_their_neighbours_equal_walks(spread, zones
     # The light member is often beyond the limit of a walk. One zone has the name of a member.
     heavy = [member(str(number), zones[number], weight=12) for number in range(3)]
     light = member("3", zones[3], tokens=(1 << 61, 1 << 62))
-    held = Ring.of([*heavy, light], factor, spread)
+    held = Ring.of([*heavy, light], factor, spread, 8)
     assert all(row.replicas == held.replicas_at(row.end) for row in held.ranges())
 
 
 def test_a_zone_far_away_is_not_looked_for_beyond_the_limit():
     near = [member("a1", "a", tokens=tuple(range(200))), member("a2", "a", tokens=(300,))]
     far = member("b", "b", tokens=(1000,))
-    held = Ring.of([*near, far], 2)
+    held = Ring.of([*near, far], 2, tokens_per_weight=8)
     assert held.replicas_at(0) == ("a1", "a2")
     assert held.replicas_at(100) == ("a1", "b")
 
@@ -152,7 +152,13 @@ def test_a_zone_far_away_is_not_looked_for_beyond_the_limit():
 )  # fmt: skip
 def test_settings_out_of_range_are_refused(bad):
     with pytest.raises(ValueError, match="must be"):
-        Ring.of([], **bad)
+        Ring.of([], **{"tokens_per_weight": 8} | bad)
+
+
+def test_the_number_of_tokens_is_never_guessed():
+    with pytest.raises(TypeError, match="needs tokens_per_weight"):
+        Ring.of([member("a")], 3, "zone")
+    assert Ring.of([member("a")], 3, "zone", 64).tokens == 64
 
 
 def test_a_ring_may_have_the_tokens_of_a_named_one():
@@ -168,7 +174,7 @@ def test_the_ranges_of_a_member_are_those_that_name_it(spread, factor):
         member("equal", "a", tokens=(5, TOKEN_MAX)),
         member("joining", state="joining"),
     ]
-    held = Ring.of(members, factor, spread)
+    held = Ring.of(members, factor, spread, 8)
     rows = list(held.ranges())
     for name in ("unknown", *(each.id for each in members)):
         assert held.ranges_of(name) == [row for row in rows if name in row.replicas]
@@ -190,14 +196,14 @@ def walks(monkeypatch):
 @pytest.mark.parametrize("spread", ring.SPREADS)
 @pytest.mark.parametrize("zones", ["abc" * 300, "a" * 900 + "b"], ids=["even", "uneven"])
 def test_the_ranges_of_a_member_need_few_walks_in_a_large_ring(walks, zones, spread):
-    held = Ring.of([member(f"m{n}", zone) for n, zone in enumerate(zones)], 3, spread)
+    held = Ring.of([member(f"m{n}", zone) for n, zone in enumerate(zones)], 3, spread, 8)
     assert len(held.ranges_of("m0")) >= 8
     assert len(walks) < 100
 
 
 @pytest.mark.parametrize("spread", ring.SPREADS)
 def test_the_ranges_of_a_heavy_member_are_not_walked_again_for_each_token(walks, spread):
-    held = Ring.of([member("heavy", weight=20), member("light", tokens=(5,))], 2, spread)
+    held = Ring.of([member("heavy", weight=20), member("light", tokens=(5,))], 2, spread, 8)
     assert len(held.ranges_of("heavy")) == held.tokens + 1
     assert len(walks) < 3 * held.tokens
 
@@ -220,20 +226,20 @@ def test_the_ranges_of_a_heavy_member_are_not_walked_again_for_each_token(walks,
 )
 def test_a_ring_places_as_before_unless_tokens_or_zones_change(fields, same):
     one = member("a")
-    held = Ring.of([one, member("b")])
+    held = Ring.of([one, member("b")], tokens_per_weight=8)
     after = held.with_changes([change(one, msgspec.structs.replace(one, **fields))])
     assert after.places_as(held) == held.places_as(after) == same
 
 
 def test_only_a_setting_that_places_data_makes_a_ring_place_otherwise():
-    held = Ring.of([member("a"), member("b")])
+    held = Ring.of([member("a"), member("b")], tokens_per_weight=8)
     assert not held.with_changes([setting("ring/replication_factor", "1")]).places_as(held)
     assert held.with_changes([setting("ring/min_current", "1")]).places_as(held)
 
 
 def test_a_change_that_moves_nothing_writes_nothing():
     one = member("a")
-    held = Ring.of([one])
+    held = Ring.of([one], tokens_per_weight=8)
     after, delta = held.updated(
         [change(one, msgspec.structs.replace(one, attributes={"x": "y"}, updated_slot=7))]
     )
@@ -242,7 +248,7 @@ def test_a_change_that_moves_nothing_writes_nothing():
 
 @pytest.mark.parametrize("members", [0, 1, 3, 200])
 def test_each_range_is_found_by_its_end_and_by_its_tokens(members):
-    held = Ring.of([member(f"n{n}") for n in range(members)])
+    held = Ring.of([member(f"n{n}") for n in range(members)], tokens_per_weight=8)
     rows = list(held.ranges())
     ends = {row.end for row in rows}
     for row in rows:
@@ -253,7 +259,7 @@ def test_each_range_is_found_by_its_end_and_by_its_tokens(members):
 
 
 def test_what_is_no_change_of_the_ring_changes_nothing():
-    held = Ring.of([member("a")])
+    held = Ring.of([member("a")], tokens_per_weight=8)
     others = [
         change(member("b"), None),  # it was never there
         Change("config", "app/x", None, ConfigEntry("app/x", "1", 9)),
@@ -271,10 +277,12 @@ def test_a_key_that_is_no_setting_changes_none():
 
 def test_the_default_settings_come_back_when_a_setting_is_deleted():
     members = [member(name) for name in "abcd"]
-    one, _ = Ring.of(members).updated([setting("ring/replication_factor", "1")])
+    one, _ = Ring.of(members, tokens_per_weight=8).updated(
+        [setting("ring/replication_factor", "1")]
+    )
     assert len(one.replicas("k")) == 1
     back, _ = one.updated([setting("ring/replication_factor", None)])
-    assert list(back.ranges()) == list(Ring.of(members).ranges())
+    assert list(back.ranges()) == list(Ring.of(members, tokens_per_weight=8).ranges())
 
 
 zones = st.sampled_from([None, "a", "b", "c"])
@@ -381,7 +389,7 @@ def test_incremental_equals_built_whole_in_a_ring_of_many_chunks(zone_count):
 
     for n in range(300):
         live[f"m{n}"] = one(n)
-    held = Ring.of(live.values())
+    held = Ring.of(live.values(), tokens_per_weight=8)
     rows = {row.end: row for row in held.ranges()}
     assert len(rows) == 2401
     for n in range(300, 340):
@@ -397,13 +405,13 @@ def test_incremental_equals_built_whole_in_a_ring_of_many_chunks(zone_count):
         rows = {e: r for e, r in rows.items() if e not in delta.removed}
         rows.update((row.end, row) for row in delta.put)
         assert len(delta.put) < 2000
-    whole = Ring.of(live.values())
+    whole = Ring.of(live.values(), tokens_per_weight=8)
     assert [rows[end] for end in sorted(rows)] == list(whole.ranges()) == list(held.ranges())
 
 
 def test_a_join_moves_only_to_the_joiner_and_a_leave_only_from_the_leaver():
     members = [member(f"m{n}") for n in range(50)]
-    before = Ring.of(members)
+    before = Ring.of(members, tokens_per_weight=8)
     joiner = member("new")
     after, delta = before.updated([change(None, joiner)])
     moved = moves(before, after, delta.put)

@@ -96,7 +96,7 @@ async def test_the_manual_has_true_test_vectors(here):
     assert (len(members), len(keys)) == (3, 4)
     for name, weight, state, first, last in members:
         await here.add(engine(MemberJoin(name, weight=int(weight), state=state)))
-        tokens = member_tokens(here.listener.state.members[name])
+        tokens = member_tokens(here.listener.state.members[name], 8)
         assert (tokens[0], tokens[-1]) == (int(first), int(last))
     for key, token, name, stands_in in keys:
         pick = (await here.web.ask(f"/v1/ring/pick?key={key}")).json

@@ -85,6 +85,7 @@ class RingSettings(msgspec.Struct, frozen=True):
 
 
 DEFAULT_SETTINGS: Final = RingSettings()
+"""What a missing key means for the default ring. A new cluster sets more tokens with a key."""
 
 
 def setting_fault(key: str, value: str) -> str:
@@ -162,7 +163,7 @@ def key_token(key: str | bytes) -> int:
     return token
 
 
-def member_tokens(member: Member, tokens_per_weight: int = 8) -> tuple[int, ...]:
+def member_tokens(member: Member, tokens_per_weight: int) -> tuple[int, ...]:
     """A member's distinct tokens, explicit or derived, even for a member in a state that owns no
     ranges."""
     if member.tokens is not None:
@@ -312,11 +313,19 @@ class Ring:
         members: Iterable[Member] = (),
         replication_factor: int = DEFAULT_SETTINGS.replication_factor,
         spread: str = DEFAULT_SETTINGS.spread,
-        tokens_per_weight: int = DEFAULT_SETTINGS.tokens_per_weight,
+        tokens_per_weight: int | None = None,
     ) -> Ring:
         """The ring of these members; only members that are up or down own ranges. The cost grows
-        with the number of tokens, so use :meth:`updated` for changes. Raises ``ValueError`` for
-        settings out of range."""
+        with the number of tokens, so use :meth:`updated` for changes.
+
+        ``tokens_per_weight`` is required, because it differs between clusters and decides who owns
+        each key. Raises ``TypeError`` without it, and ``ValueError`` for settings out of range.
+        """
+        if tokens_per_weight is None:  # it follows optional parameters, and may be positional
+            raise TypeError(
+                "Ring.of() needs tokens_per_weight, because it decides who owns each key. Pass the "
+                "number that `trex ring list` shows for your ring"
+            )
         settings = RingSettings(replication_factor, spread, tokens_per_weight)
         if not 1 <= replication_factor <= REPLICATION_FACTOR_MAX:
             raise ValueError(f"replication_factor must be 1 to {REPLICATION_FACTOR_MAX}")

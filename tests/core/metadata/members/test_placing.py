@@ -16,7 +16,7 @@ from trex_paxos.core.metadata.rings.ring import SPREAD_TOKENS_MAX, Ring, RingSet
 
 
 def check(members, table=EMPTY_TABLE, keys=KEYS, **ring_settings):
-    ring = Ring.of(members, **ring_settings)
+    ring = Ring.of(members, **{"tokens_per_weight": 8} | ring_settings)
     table = finished(table.with_only(members, ring.settings.tokens_per_weight))
     exact = finished(table.without_former())
     assert list(exact.tokens.index.clockwise(0)) == [each[:2] for each in ring.entries]

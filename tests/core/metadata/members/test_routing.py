@@ -48,7 +48,7 @@ def model(members, tokens_per_weight, key):
 
 
 def check(members, table=EMPTY_TABLE, **ring_settings):
-    ring = Ring.of(members, **ring_settings)
+    ring = Ring.of(members, **{"tokens_per_weight": 8} | ring_settings)
     table = finished(table.with_only(members, ring.settings.tokens_per_weight))
     routings = Routing(ring, members), TableRouting(table)
     for key in KEYS:
@@ -110,15 +110,18 @@ def test_single_tokens_are_found_among_many_stopped_ones():
 
 def test_a_count_below_one_is_refused():
     with pytest.raises(ValueError, match="1 or more"):
-        Routing(Ring.of(), ()).picks("key", 0)
+        Routing(Ring.of(tokens_per_weight=8), ()).picks("key", 0)
 
 
 def test_an_earlier_routing_changes_no_answer():
     members = [member("a"), member("b")]
-    ring = Ring.of(members)
+    ring = Ring.of(members, tokens_per_weight=8)
     earlier = Routing(ring, members)
     assert {earlier.pick(key).id for key in KEYS} == {"a", "b"}
-    for now in ((ring, [member("a", "down"), member("b")]), (Ring.of(members[1:]), members[1:])):
+    for now in (
+        (ring, [member("a", "down"), member("b")]),
+        (Ring.of(members[1:], tokens_per_weight=8), members[1:]),
+    ):
         assert list(map(Routing(*now, earlier).pick, KEYS)) == list(map(Routing(*now).pick, KEYS))
 
 
