@@ -12,7 +12,7 @@ import pytest
 
 from tests.add_ons.service.testing.test_services import Dice
 from tests.cli.keyfiles.test_rollback import PLAN
-from tests.helpers.command import TREX, Ran, patient, run
+from tests.helpers.command import TREX, Ran, patient, run, trex
 from tests.helpers.waiting import SOON_S
 from trex_paxos.cli import restore as command
 from trex_paxos.cli.keyfiles import bulk
@@ -129,15 +129,72 @@ def test_the_undo_has_the_same_reach(client):
     assert (keys(client), len(client.members())) == (SPOILT | {"other": "3"}, 1)
 
 
-def test_a_dry_run_shows_values_and_changes_nothing(client):
+def test_a_dry_run_changes_nothing_and_logs_no_values(client):
     client.join("a")
     with client.lock(command.LOCK, ttl_ms=600_000):
         ran = restore("backup", "--dry-run", "--yes", "--members")
-    assert ran.code == 1 and '+"app/changed" = "old secret"' in ran.out
-    assert '-member "a" = {"address": null' in ran.out
+    assert ran.code == 1 and ran.out.splitlines() == [
+        'removed "app/new"', 'changed "app/changed"', 'added "app/gone"', 'changed "other"',
+        'removed member "a"',
+    ]  # fmt: skip
     assert keys(client) == SPOILT and not list(Path().glob("before-*"))
     assert restore("backup", "--dry-run", "--prefix", "same/").code == 0
     assert restore("missing", "--dry-run").code == 2
+
+
+def test_a_terminal_gets_the_values(client):
+    client.join("a")
+    screen, terminal = os.openpty()
+    with os.fdopen(screen, "rb", buffering=0) as shown, os.fdopen(terminal, "wb"):
+        words = ("backup", "--dry-run", "--members", "--deadline", str(SOON_S))
+        assert trex("snapshot", "restore", *words, stdout=terminal).returncode == 1
+        plan = shown.read(4000)
+    assert b'+"app/changed" = "old secret"' in plan and b'-member "a" = {"address": null' in plan
+
+
+@pytest.mark.parametrize("what", ["changed", "added", "removed", "member"])
+def test_a_prefix_that_matches_other_names_needs_force(client, what):
+    client.put("app-dev/a", "saved")
+    client.put("app-same/a", "saved")
+    save()
+    client.put("app/changed", "newer")
+    {
+        "changed": lambda: client.put("app-dev/a", "newer"),
+        "added": lambda: client.delete("app-dev/a"),
+        "removed": lambda: client.put("app-dev/b", "newer"),
+        "member": lambda: client.join("app-dev/1"),
+    }[what]()
+    before = keys(client), len(client.members())
+    words = ("backup", "--yes", "--members", "--prefix", "app")
+    ran = restore(*words)
+    assert ran.code == 1 and "'app' also matches 'app-dev/', so nothing" in ran.err
+    assert restore(*words, "--dry-run").code == 2
+    assert (keys(client), len(client.members())) == before and not list(Path().glob("before-*"))
+    ran = restore(*words, "--force")
+    assert ran.code == 0 and restore("backup", "--members").err == "Nothing differs\n"
+    undo(ran.err)
+    assert (keys(client), len(client.members())) == before
+
+
+def test_the_force_for_another_clusters_file_does_not_widen_the_prefix(client):
+    client.put("app-dev/a", "1")
+    with open_cluster_blocking() as other:
+        save("--config", str(other.config_path))
+    ran = restore("backup", "--yes", "--force", "--prefix", "app")
+    assert ran.code == 1 and "'app-dev/'" in ran.err and "add --force" not in ran.err
+    assert restore("backup", "--yes", "--force", "--prefix", "app/").code == 0
+    assert keys(client) == {"app-dev/a": "1", "other": "2"}
+
+
+def test_each_run_says_that_its_file_undoes_only_that_run(client):
+    first = restore("backup", "--yes", "--prefix", "app")
+    client.put("app/changed", "between")
+    second = restore("backup", "--yes", "--prefix", "app")
+    assert "undoes only this run" in second.err and "--force" not in second.err
+    undo(second.err)
+    assert keys(client) == SAVED | {"app/changed": "between", "other": "2"}
+    undo(first.err)
+    assert keys(client) == SPOILT
 
 
 def test_without_a_terminal_it_needs_yes(client):

@@ -25,9 +25,11 @@ from trex_paxos.cli.keyfiles import bulk
 from trex_paxos.cli.keyfiles.bulk import Edit
 from trex_paxos.cli.keyfiles.formats import FileFaultError, listed, quoted
 from trex_paxos.client import Client, NoQuorum, OutcomeUnknown, TrexError, Unavailable
+from trex_paxos.client.driver.driver import known_grant
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.metadata.rings.ring import DEFAULT_SETTINGS
-from trex_paxos.core.metadata.rings.specs import NAMED_SETTINGS, key_of
+from trex_paxos.core.metadata.rings.specs import NAMED_SETTINGS, key_of, parts_of
 
 DIFFERENT: Final = 1
 """Exit code of ``--dry-run`` when something would change."""
@@ -39,10 +41,10 @@ PROGRESS_KEYS: Final = 1000
 class Changes:
     """The edits that one command has ``planned``, and the ``slots`` of the keys written so far."""
 
-    def __init__(self, call: Call, *, dry_run: bool) -> None:
+    def __init__(self, call: Call) -> None:
         self.planned: tuple[Edit, ...] = ()
         self.slots: dict[str, int] = {}
-        self.with_values: Final = dry_run or sys.stdout.isatty()
+        self.with_values: Final = sys.stdout.isatty()
         """False if only keys may be printed, because a log must not receive secrets."""
         self._call: Final = call
 
@@ -98,10 +100,10 @@ def carry_out(
     this is a ``dry_run``. Other keys that begin with ``prune`` are removed (None: they stay). Exits
     with DIFFERENT if a dry run finds a difference, and with REFUSED if another client has changed
     some of the keys meanwhile. Keys on a lease are skipped, unless ``wanted`` is empty. Without
-    ``force``, removes nothing if ``prune`` matches only part of a name, and writes nothing if that
-    would change the tokens of a ring with members.
+    ``force``, removes nothing if ``prune`` matches only part of a name. Never changes the tokens of
+    a ring that has members.
     """
-    changes = Changes(call, dry_run=dry_run)
+    changes = Changes(call)
     slots = changes.slots
 
     async def work(client: Client) -> None:
@@ -112,10 +114,7 @@ def carry_out(
             say(bulk.skipped_note(leased))
         if prune and not force:
             _refuse_neighbours(planned, prune)
-        if wanted and not force and (why := await _why_keys_move(client, planned)):
-            if not dry_run:
-                raise FileFaultError(f"{why}. Nothing was changed")
-            say(f"Warning: {why}")
+        await _keep_tokens(client, planned, dry_run=dry_run)
         changes.planned = planned
         unseen: OutputError | None = None
         try:
@@ -161,7 +160,7 @@ async def _checked_plan(
 
 
 def _refuse_neighbours(planned: tuple[Edit, ...], prefix: str) -> None:
-    if others := bulk.neighbours(planned, prefix):
+    if others := bulk.neighbours((edit.key for edit in planned if edit.value is None), prefix):
         raise ConfigError(
             f"--prefix {prefix!r} also matches {listed(others)}, so nothing was changed. To remove "
             f"only the keys below it, pass --prefix {f'{prefix}/'!r}. To remove the others too, "
@@ -169,19 +168,39 @@ def _refuse_neighbours(planned: tuple[Edit, ...], prefix: str) -> None:
         )
 
 
-async def _why_keys_move(client: Client, planned: tuple[Edit, ...]) -> str:
-    """Why ``planned`` needs --force: it changes the tokens of a ring with members. Else empty."""
-    values = {edit.key: edit.value for edit in planned if edit.key.endswith("/tokens_per_weight")}
-    for ring in await client.rings.list() if values else ():
-        key, now = key_of(ring.name, "tokens_per_weight"), ring.tokens_per_weight
-        default = (NAMED_SETTINGS if ring.name else DEFAULT_SETTINGS).tokens_per_weight
-        if ring.members and (new := int(values.get(key, now) or default)) != now:
+async def why_keys_move(client: Client, planned: Iterable[Edit]) -> str:
+    """Why the ``planned`` edits must not be made: one changes the tokens of a ring that has
+    members. Empty if none does."""
+    for edit in planned:
+        name, _ = parts_of(edit.key) or ("", "")
+        # The cluster rejects an invalid value, with a better message.
+        if edit.key != key_of(name, "tokens_per_weight") or bulk.fault(edit, LEVEL):
+            continue
+        default = (NAMED_SETTINGS if name else DEFAULT_SETTINGS).tokens_per_weight
+        now, new = int(edit.found.value if edit.found else default), int(edit.value or default)
+        if new != now and (danger := await _members_in_words(client, name)):
             return (
-                f"changing {key} from {now} to {new} needs --force, because the ring has members "
-                f"and its keys would move between them. To keep their owners, set it to {now} in "
-                "the file"
+                f"changing {edit.key} from {now} to {new} gives most of the ring's keys other "
+                f"owners, and {danger}. If you want that, first run `trex config put {edit.key} "
+                f"{new} --force`. Otherwise, keep the value {now}"
             )
     return ""
+
+
+async def _members_in_words(client: Client, name: str) -> str:
+    """A clause which says that the ring ``name`` has members, or may have. Empty if it has none."""
+    for ring in await client.rings.list():
+        if ring.name == name:
+            return "the ring has members" if ring.members else ""
+    is_limited = (await known_grant(client.driver)).read_prefixes
+    return "this certificate may not see whether the ring has members" if is_limited else ""
+
+
+async def _keep_tokens(client: Client, planned: Iterable[Edit], *, dry_run: bool) -> None:
+    if why := await why_keys_move(client, planned):
+        if not dry_run:
+            raise FileFaultError(f"Nothing was changed, because {why}")
+        say(f"Warning: without --dry-run, nothing would be changed, because {why}")
 
 
 def preview_removal(call: Call, key: str) -> None:
@@ -189,8 +208,9 @@ def preview_removal(call: Call, key: str) -> None:
 
     async def work(client: Client) -> None:
         found = await client.get(key)
-        changes = Changes(call, dry_run=True)
+        changes = Changes(call)
         changes.planned = (Edit(key, found, None),) if found else ()
+        await _keep_tokens(client, changes.planned, dry_run=True)
         changes.show()
         changes.show_json()
         if found:

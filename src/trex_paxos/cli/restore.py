@@ -58,9 +58,11 @@ class Restore:
         """Read ``file``. Raises :class:`ConfigError` if it cannot be restored."""
         self._call, self._prefix, self._members = call, prefix, members
         self._dry_run, self._yes, self._force = dry_run, yes, force
-        self._changes: Final = Changes(call, dry_run=dry_run)
+        self._changes: Final = Changes(call)
         self._member_slots: Final[dict[str, int]] = {}
         self._undo = ""
+        self._neighbours: list[str] = []
+        """The names that the restore changes although the prefix matches them only in part."""
         merged = backup.read_seeds([file])
         self._seed: Final = merged.newest
         if (name := merged.machine or machine_of(self._seed.snapshot, merged.values)) != METADATA:
@@ -131,9 +133,23 @@ class Restore:
                 "the same, as with a backup of this cluster's predecessor, add --force"
             )
         state = state_from(now.snapshot.machine)
-        return now.slot, rollback.difference(
-            self._old, state, self._prefix, with_members=self._members
-        )
+        found = rollback.difference(self._old, state, self._prefix, with_members=self._members)
+        self._check_prefix(found, is_own=is_own)
+        return now.slot, found
+
+    def _check_prefix(self, found: Difference, *, is_own: bool) -> None:
+        """Refuse to change names that the prefix matches only in part. A --force that was needed
+        for another cluster's backup is no consent to that."""
+        prefix = self._prefix
+        keys = (edit.key for edit in (*found.keys, *found.settings))
+        self._neighbours = bulk.neighbours((*keys, *(edit.id for edit in found.members)), prefix)
+        if self._neighbours and not (self._force and is_own):
+            how = "add --force" if is_own else "run the command with a --prefix for each"
+            raise ConfigError(
+                f"--prefix {prefix!r} also matches {listed(self._neighbours)}, so nothing was "
+                f"changed. To restore only what is below it, pass --prefix {f'{prefix}/'!r}. To "
+                f"restore the others too, {how}"
+            )
 
     def _member_lines(self, edits: Sequence[MemberEdit]) -> Iterator[str]:
         for edit in edits:
@@ -187,9 +203,11 @@ class Restore:
                 f"Nothing was changed, because {file} cannot be written: "
                 f"{files.reason_of(error, file.parent)}. Run the command in another directory",
             )
-        prefix = ["--prefix", self._prefix] if self._prefix else []
+        force = ["--force"] if self._neighbours else []
+        prefix = ["--prefix", self._prefix, *force] if self._prefix else []
         members = ["--members"] if self._members else []
         self._undo = shlex.join(["trex", "snapshot", "restore", str(file), *prefix, *members])
+        say(f"{file} undoes only this run. To undo an earlier run too, use the file that it saved.")
         say(f"To undo this, run: {self._undo}")
 
     async def _write(

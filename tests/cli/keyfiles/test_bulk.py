@@ -158,7 +158,6 @@ def test_bytes_survive_an_export(fake, latest, format_):
         ["changed", "c", None, "text", None, "iVBORwD/"],
         ["removed", "more", None, None, None, "iVBORwD/"],
     ]
-    assert max(map(len, apply("--dry-run").out.splitlines())) < 100
     assert apply().code == 0
     assert stored(fake) == values
 
@@ -355,7 +354,7 @@ def test_a_prefix_that_matches_other_names_needs_force(fake, file, verb):
 def test_a_dry_run_deletes_nothing(fake, monkeypatch, what):
     put(fake, a="1")
     ran = config("delete", *what, "a", "--dry-run")
-    assert (ran.code, ran.out) == (1, '-"a" = "1"\n')
+    assert (ran.code, ran.out) == (1, 'removed "a"\n')
     monkeypatch.setenv("TREX_CONFIG_DRY_RUN", "1")
     (row,) = json.loads(config("delete", *what, "a", "--json").out)
     assert (row["change"], row["slot"]) == ("removed", None)

@@ -70,7 +70,7 @@ def test_pruning_the_whole_cluster_needs_force(fake, file):
     ran = config(*prune)
     assert (ran.code, stored(fake)) == (REFUSED, before) and "--prefix or --force" in ran.err
     ran = config(*prune, "--dry-run")
-    assert ran.code == 1 and '-"other/a"' in ran.out and "--prefix or --force" in ran.err
+    assert ran.code == 1 and 'removed "other/a"' in ran.out and "--prefix or --force" in ran.err
     assert not config(*prune, "--dry-run", "--force").err
     assert (config(*prune, "--force").code, stored(fake)) == (0, {"app/a": "2"})
 
@@ -86,10 +86,31 @@ def test_a_log_gets_keys_and_no_values(fake):
         assert ran.code == 0 and "app/a" in ran.out and "secret" not in ran.out + ran.err
 
 
-def test_a_terminal_gets_the_values(fake):
+@pytest.mark.parametrize(
+    ("words", "piped", "plan"),
+    [
+        ("apply - --format toml --prune --prefix app/", b"app.b = 'secret'",
+         'added "app/b"\nremoved "app/a"\n'),
+        ("import - --format consul", b'[{"key": "app/a", "value": "c2VjcmV0"}]',
+         'changed "app/a"\n'),
+        ("delete --prefix app/", b"", 'removed "app/a"\n'),
+        ("delete app/a", b"", 'removed "app/a"\n'),
+    ],
+    ids=["apply", "import", "delete-prefix", "delete"],
+)  # fmt: skip
+def test_a_log_gets_no_values_in_a_dry_run(fake, words, piped, plan):
+    put(fake, **{"app/a": "old secret"})
+    ran = config(*words.split(), "--dry-run", stdin=piped)
+    assert (ran.code, ran.out, ran.err) == (1, plan, "")
+    assert "old secret" in config(*words.split(), "--dry-run", "--json", stdin=piped).out
+
+
+@pytest.mark.parametrize(("flags", "code"), [((), 0), (("--dry-run",), 1)])
+def test_a_terminal_gets_the_values(fake, flags, code):
     screen, terminal = os.openpty()
     with os.fdopen(screen, "rb", buffering=0) as shown, os.fdopen(terminal, "wb"):
-        assert trex("config", "apply", "-", input="a = 7", stdout=terminal).returncode == 0
+        ran = trex("config", "apply", "-", *flags, input="a = 7", stdout=terminal)
+        assert ran.returncode == code
         assert b'+"a" = "7"' in shown.read(1000)
 
 

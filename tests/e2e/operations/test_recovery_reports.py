@@ -94,7 +94,7 @@ def test_from_a_dormant_voter_to_the_data_and_revocations_that_were_lost(cluster
     (serial,) = re.findall(r"accepted again: (\w+)\.", str(faults()))
     trex("cert", "revoke", serial)
     until(lambda: not rows()[2]["given_up"][0]["revoked"])
-    assert '+"app/late" = "2"' in Ran("snapshot", "restore", str(file), "--dry-run").out
+    assert 'added "app/late"' in Ran("snapshot", "restore", str(file), "--dry-run").out
     trex("snapshot", "restore", str(file), "--prefix", "app/", "--yes")
     assert trex("config", "get", "app/late", "--raw") == "2"
     file.rename("moved.backup")

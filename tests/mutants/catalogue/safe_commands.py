@@ -10,6 +10,7 @@ READING = "trex_core/access/reading.py"
 CLI = "cli/test_cli.py::test_"
 BULK = "cli/keyfiles/test_bulk.py::test_"
 LEASED = "cli/keyfiles/test_leased_keys.py::test_"
+TOKENS = "cli/keyfiles/test_ring_tokens.py::test_"
 UPDATE = "cli/test_members_update.py::test_"
 RIGHTS = "cli/test_read_limit.py::test_"
 OUTAGE = "e2e/security/test_outage_warnings.py::test_"
@@ -21,6 +22,9 @@ _EDITS = (
     ("dry-run-puts-a-key", "put does not write in a dry run", COMMANDS + "config.py", '    _refuse_dry_run("put", dry_run=dry_run)\n', "", BULK + "a_command_without_a_dry_run_does_not_write_in_one"),
     ("imports-leased-keys", "an import skips etcd's leased keys", "src/trex_paxos/cli/keyfiles/consul_etcd.py", " for pair in answer.kvs if not pair.lease)", " for pair in answer.kvs)", BULK + "import_writes_what_etcd_exported"),
     ("deletes-similar-names", "a partial name needs --force", EDITS, "if prune and not force:", "if False:", BULK + "a_prefix_that_matches_other_names_needs_force"),
+    ("puts-other-tokens", "put changes the tokens only with --force", COMMANDS + "config.py", "        if not force:\n            await _keep", "        if False:\n            await _keep", TOKENS + "a_command_refuses_and_names_the_one_that_changes_the_tokens"),
+    ("forces-other-tokens", "no other --force changes the tokens", EDITS, "await _keep_tokens(client, planned, dry_run=dry_run)", "force or await _keep_tokens(client, planned, dry_run=dry_run)", TOKENS + "a_command_refuses_and_names_the_one_that_changes_the_tokens"),
+    ("hidden-ring-looks-empty", "a ring that the certificate cannot read may have members", EDITS, 'if is_limited else ""', 'if False else ""', TOKENS + "a_certificate_that_cannot_see_the_members_needs_force"),
     ("exports-leased-keys", "an export skips leased keys", COMMANDS + "config.py", " for each in exported if not each.lease}", " for each in exported}", LEASED + "an_export_skips_them"),
     ("changes-leased-keys", "an apply skips leased keys", EDITS, "if wanted and edit.is_leased]", "if False]", LEASED + "an_apply_neither_overwrites_nor_prunes_them_but_a_deletion_does"),
     ("drops-attributes", "dropping an attribute needs --replace", COMMANDS + "members.py", "if named and not replace:", "if False:", UPDATE + "a_merge_keeps_what_another_client_adds_meanwhile"),

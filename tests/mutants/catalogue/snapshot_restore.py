@@ -28,10 +28,12 @@ _EDITS = (
     ("overwrites-a-busy-key", "a key is written only if unchanged", BULK, "compare=[when.config(edit.key, slot=version_of(edit)) for edit in planned],", "", RUN + "a_busy_key_is_named_and_left"),
     ("retries-for-each-key", "busy keys cost no further attempts", BULK, "elif is_one or not skips_busy:", "elif True:", RUN + "keys_that_are_written_one_after_another_cost_no_further_attempts"),
     ("shares-the-lock", "one restore runs at a time", COMMAND, "client.lock(LOCK,", "client.read_lock(LOCK,", RUN + "a_second_operator_waits_and_then_sees_what_the_first_has_done"),
-    ("writes-in-a-dry-run", "a dry run writes nothing", COMMAND, "elif self._dry_run:", "elif False:", RUN + "a_dry_run_shows_values_and_changes_nothing"),
+    ("writes-in-a-dry-run", "a dry run writes nothing", COMMAND, "elif self._dry_run:", "elif False:", RUN + "a_dry_run_changes_nothing_and_logs_no_values"),
     ("does-not-ask", "a restore needs consent", COMMAND, "if self._yes:", "if True:", RUN + "without_a_terminal_it_needs_yes"),
     ("takes-any-answer", "only yes is consent", COMMAND, 'not in ("y", "yes"):', 'in ("n", "no"):', RUN + "the_default_answer_is_no"),
     ("undoes-too-much", "the undo keeps the prefix", COMMAND, "*prefix, *members]", "*members]", RUN + "the_undo_has_the_same_reach"),
+    ("restores-similar-names", "a partial name needs --force", COMMAND, "if self._neighbours and not (", "if False and not (", RUN + "a_prefix_that_matches_other_names_needs_force"),
+    ("forces-two-things", "the --force for another cluster does not widen the prefix", COMMAND, "not (self._force and is_own):", "not self._force:", RUN + "the_force_for_another_clusters_file_does_not_widen_the_prefix"),
     ("takes-any-id", "another cluster's file needs --force", COMMAND, "seed.tail.cluster_id == now.tail.cluster_id", "True", FOREIGN),
     ("takes-any-genesis", "without an id, the genesis decides", COMMAND, "seed.snapshot.genesis == now.snapshot.genesis", "True", FOREIGN),
 )  # fmt: skip

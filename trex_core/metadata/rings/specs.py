@@ -66,8 +66,8 @@ PREFIX: Final = "prefix"
 """The last part of the key that makes a ring exist."""
 FEWER_TOKENS: Final = (
     "A member takes its weight times its ring's tokens_per_weight, which `trex ring list` shows. "
-    "Use lower weights, or run `trex config put ring/NAME/tokens_per_weight 16`, which gives most "
-    "keys of that ring other owners. For a store's ring, use `trex ring set`"
+    "Use lower weights, or run `trex config put ring/NAME/tokens_per_weight 16 --force`, which "
+    "gives most keys of that ring other owners. For a store's ring, use `trex ring set`"
 )
 """The advice when the tokens of all rings run out."""
 

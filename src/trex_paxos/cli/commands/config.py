@@ -26,7 +26,7 @@ from trex_paxos.cli.common import (
     say,
     say_read_limit,
 )
-lazy from trex_paxos.cli.edits import carry_out, refusals
+lazy from trex_paxos.cli.edits import carry_out, refusals, why_keys_move
 lazy from trex_paxos.cli.keyfiles import bulk, consul_etcd, formats
 lazy from trex_paxos.client import Client
 lazy from trex_paxos.core.metadata.commands import ConfigEntry, text_bytes, text_or_bytes
@@ -57,15 +57,10 @@ Lease = Annotated[
         "lease, KEY becomes permanent, even if it had one.",
     ),
 ]
-Force = Annotated[
-    bool,
-    typer.Option(
-        "--force",
-        help="Also remove keys in which --prefix matches only part of a name, such as app-dev/a "
-        "for the prefix app. Allow `apply --prune` without --prefix, and let `apply` change the "
-        "tokens_per_weight of a ring that has members.",
-    ),
-]
+_PARTIAL_NAMES: Final = (
+    "Also remove keys in which --prefix matches only part of a name, such as app-dev/a for the "
+    "prefix app."
+)
 
 
 @config_app.command("put")
@@ -78,6 +73,14 @@ def config_put(
     ] = None,
     file: FromFile = None,
     lease: Lease = 0,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force",
+            help="Change the tokens_per_weight of a ring that has members. Most of the ring's keys "
+            "then get other owners immediately.",
+        ),
+    ] = False,
     dry_run: NoDryRun = False,
 ) -> None:
     """Write VALUE at KEY.
@@ -97,10 +100,20 @@ def config_put(
         )
 
     async def work(client: Client) -> None:
+        if not force:
+            await _keep_tokens(client, key, given)
         done = await client.put(key, given, lease=lease)
         _show_written(call, key, given, done.slot, is_argument=value not in (None, STANDARD_INPUT))
 
     call.run(work)
+
+
+async def _keep_tokens(client: Client, key: str, value: str | bytes | None) -> None:
+    """Exit if giving ``key`` this ``value`` (None: deleting it) would move a ring's keys."""
+    if not key.endswith("/tokens_per_weight"):  # other writes need no read, and no further module
+        return
+    if why := await why_keys_move(client, [bulk.Edit(key, await client.get(key), value)]):
+        end(REFUSED, f"Nothing was changed, because {why}")
 
 
 def _refuse_dry_run(command: str, *, dry_run: bool) -> None:
@@ -190,7 +203,7 @@ def config_delete(
         ),
     ] = None,
     dry_run: DryRun = False,
-    force: Force = False,
+    force: Annotated[bool, typer.Option("--force", help=_PARTIAL_NAMES)] = False,
 ) -> None:
     """Remove KEY, or all keys that begin with --prefix PREFIX.
 
@@ -212,6 +225,7 @@ def config_delete(
         return
 
     async def work(client: Client) -> None:
+        await _keep_tokens(client, key, None)
         done = await client.delete(key)
         call.show([{"key": key, "slot": done.slot}])
 
@@ -262,6 +276,7 @@ def config_cas(
         )
 
     async def work(client: Client) -> None:
+        await _keep_tokens(client, key, given)
         done = await client.cas(key, slot, given, lease=lease)
         _show_written(call, key, given, done.slot, is_argument=value not in (None, STANDARD_INPUT))
 
@@ -342,7 +357,7 @@ def config_apply(
             "--prune",
             envvar="TREX_CONFIG_APPLY_PRUNE",
             help="Also remove the keys that are not in FILE. Needs --prefix, or --force to prune "
-            "the whole cluster. The ring's settings are kept.",
+            "the whole cluster. The rings' settings are kept, unless --prefix begins with ring/.",
         ),
     ] = False,
     prefix: Annotated[
@@ -356,7 +371,10 @@ def config_apply(
         ),
     ] = None,
     dry_run: DryRun = False,
-    force: Force = False,
+    force: Annotated[
+        bool,
+        typer.Option("--force", help=f"{_PARTIAL_NAMES} Without --prefix, allow --prune."),
+    ] = False,
     format_: Annotated[
         str | None,
         typer.Option(
@@ -378,7 +396,7 @@ def config_apply(
 ) -> None:
     """Show how the keys and values in FILE differ from those in the cluster, then write them.
 
-    Values are shown only on a terminal, in a dry run or with --json.
+    Values are shown only on a terminal or with --json.
 
     A table in FILE stands for the keys that begin with its name and a slash. Values are text:
     numbers, true and false are stored as written in FILE, and a list is stored as JSON.
@@ -451,12 +469,6 @@ def config_import(
         ),
     ] = False,
     dry_run: DryRun = False,
-    force: Annotated[
-        bool,
-        typer.Option(
-            "--force", help="Let FILE change the tokens_per_weight of a ring that has members."
-        ),
-    ] = False,
     from_etcd: etcd_options.FromEtcd = None,
     overwrite: etcd_options.Overwrite = False,
     prune: etcd_options.Prune = False,
@@ -491,12 +503,10 @@ def config_import(
                 "--overwrite, --prune, --keep-others, --allow-lower-revisions and --users are only "
                 "for --from-etcd",
             )
-        _import_file(call, file, format_, skip_binary=skip_binary, dry_run=dry_run, force=force)
+        _import_file(call, file, format_, skip_binary=skip_binary, dry_run=dry_run)
         return
     if file is not None or skip_binary:
         end(USAGE, "--from-etcd copies all keys of etcd. Leave out FILE and --skip-binary")
-    if force:
-        end(USAGE, "--force is only for a FILE. Leave it out with --from-etcd")
     if prune and keep_others:
         end(USAGE, "Give --prune or --keep-others, not both")
     if TYPE_CHECKING:
@@ -519,9 +529,7 @@ def config_import(
     move.move(call, access, permits, dry_run=dry_run)
 
 
-def _import_file(
-    call: Call, file: Path, format_: str, *, skip_binary: bool, dry_run: bool, force: bool
-) -> None:
+def _import_file(call: Call, file: Path, format_: str, *, skip_binary: bool, dry_run: bool) -> None:
     _check_format(format_, consul_etcd.FORMATS)
     with refusals(USAGE if dry_run else REFUSED):
         name, text = formats.read_text(file)
@@ -541,7 +549,7 @@ def _import_file(
                 f"{formats.listed(exported.unnamed)}. --skip-binary leaves them out"
             )
             values = formats.unique([*values.items(), *exported.by_hex.items()])
-        carry_out(call, values, None, dry_run=dry_run, force=force)
+        carry_out(call, values, None, dry_run=dry_run)
 
 
 def _check_format(given: str, known: tuple[str, ...]) -> None:

@@ -172,14 +172,20 @@ def restore(
     ] = False,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Accept a backup of another cluster.")
+        bool,
+        typer.Option(
+            "--force",
+            help="Accept a backup of another cluster. With a backup of this cluster, also restore "
+            "names that --prefix matches only in part, such as app-dev/a for the prefix app.",
+        ),
     ] = False,
 ) -> None:
     """Give the running cluster's permanent keys the values in a backup, and delete newer keys.
 
-    The command shows the difference and asks. Values are shown only on a terminal, in a dry run or
-    with --json. Before it writes, it saves before-restore-SLOT.backup in the current directory.
-    Restoring that file undoes the restore.
+    The command shows the difference and asks. Values are shown only on a terminal or with --json.
+    Before it writes, it saves before-restore-SLOT.backup in the current directory. Restoring that
+    file undoes this run, and all later writes. To undo a restore that took several runs, use the
+    first run's file.
 
     Leases, locks, whatever is on a lease, members that a process holds, and the cluster's own
     records stay as they are. So do groups of workers, keys that somebody writes meanwhile, and

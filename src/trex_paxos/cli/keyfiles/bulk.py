@@ -328,13 +328,13 @@ def skipped_note(leased: Sequence[str]) -> str:
     return f"Skipped {plural(len(leased), 'key')} on a lease: {listed(leased)}"
 
 
-def neighbours(planned: Iterable[Edit], prefix: str) -> list[str]:
-    """The names that ``prefix`` matches only in part, among the keys to remove. For the prefix
-    ``app``, ``app-dev/`` is such a name. Empty if the prefix ends with a separator.
+def neighbours(keys: Iterable[str], prefix: str) -> list[str]:
+    """The names that ``prefix`` matches only in part, among ``keys``, which all begin with it. For
+    the prefix ``app``, ``app-dev/`` is such a name. Empty if the prefix ends with a separator.
     """
     if not prefix[-1:].isalnum():
         return []
-    rests = {edit.key[len(prefix) :] for edit in planned if edit.value is None}
+    rests = {key[len(prefix) :] for key in keys}
     names = {"".join(rest.partition("/")[:2]) for rest in rests} - {"", "/"}
     return sorted(prefix + name for name in names)
 

@@ -118,8 +118,8 @@ def _evenness(view: NodeRing, ratio: float) -> str:
     if ratio <= EVEN:
         return f"{text}; more would make them more even."
     return (
-        f"{text}. To even them out:\n  trex config put {key} {most}\nMost keys then change owners "
-        "immediately, instead of in steps."
+        f"{text}. To even them out:\n  trex config put {key} {most} --force\nMost keys then change "
+        "owners immediately, instead of in steps."
     )
 
 
