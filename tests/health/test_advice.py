@@ -372,6 +372,26 @@ def test_the_median_counts_where_a_voter_has_too_few_syncs_for_a_percentile():
     assert "60 ms (median)" in about(world.view, "voter 2")[0]
 
 
+def test_the_first_election_and_hand_overs_are_no_lost_leaders():
+    world = World(5)
+
+    def elect(round_, *, polls):
+        voter = 1 + round_ % 5
+        if polls:
+            world.poll(voter)
+        world.stand(voter, round_)
+        world.run(20)
+        world.lead(voter, round_)
+        world.run(3_000)
+
+    for round_, polls in enumerate([True, *[False] * 4, *[True] * 3], 1):
+        elect(round_, polls=polls)
+    assert verdict(world.view).state == "healthy"
+    elect(9, polls=True)
+    (found,) = findings(world.view)
+    assert found.words == "the voters lost their leader 4 times in the last 10 min"
+
+
 def test_a_loop_of_restarts_and_leaders_that_come_and_go_are_told():
     world = healthy_world()
     for round_ in range(18, 23):
@@ -379,6 +399,7 @@ def test_a_loop_of_restarts_and_leaders_that_come_and_go_are_told():
         world.run(300)
         world.restart(5)
         world.run(1_700)
+        world.poll(1 + round_ % 4)
         world.lead(1 + round_ % 4, round_)
         world.run(2_000)
     told = codes(world.view, "warn", "bad")

@@ -136,10 +136,11 @@ def test_disk_space_is_judged_by_the_limit_in_the_cluster_file(least, free_bytes
 def test_changes_of_leader_are_counted_over_the_same_time(oldest_ms, often):
     found = cluster_with({})
     now_ms = found.view.now_ms
-    ages_ms = (oldest_ms, 400_000, 200_000)  # the present leader is the fourth
+    ages_ms = (700_000, oldest_ms, 400_000, 300_000, 200_000)  # the first replaces no leader
     earlier = [
-        Span(1, "leader", Ballot(0, number, 1), now_ms - age_ms, now_ms - age_ms + 1_000, "")
+        Span(1, role, Ballot(0, number, 1), now_ms - age_ms, now_ms - age_ms + lasts_ms, "")
         for number, age_ms in enumerate(ages_ms, 1)
+        for role, lasts_ms in (("polling", 0), ("candidate", 0), ("leader", 1_000))
     ]
     found = replace(found, view=replace(found.view, spans=(*earlier, *found.view.spans)))
     assert alike(found, "elections") == ([("warn", "cluster")] if often else [])

@@ -31,10 +31,13 @@ from trex_paxos.core.monitoring.vitals import JOURNAL_CORRUPT, Histogram, VoterV
 from trex_paxos.core.paxos.state import (
     Candidate,
     Config,
+    Event,
     Leader,
     Polling,
+    Receive,
     Role,
     State,
+    Tick,
     contiguous,
     voters_now,
 )
@@ -47,9 +50,11 @@ from trex_paxos.core.wire.messages import (
     FaultyListeners,
     Fingerprints,
     GivenUp,
+    HandOver,
     Overflow,
     Overload,
     PeerView,
+    Refused,
     Status,
     Transition,
     VoterDigest,
@@ -109,8 +114,11 @@ class RoleChange(msgspec.Struct, frozen=True):
     why: str
 
 
-def difference(before: State, after: State) -> RoleChange | None:
-    """The change of role or leader between two states, with the reason; None if there is none."""
+def difference(
+    before: State, after: State, event: Event, *, has_leader_ended: bool = False
+) -> RoleChange | None:
+    """The change of role or leader that ``event`` has caused, with the reason; None if there is
+    none. ``has_leader_ended`` says that the leader's process was found to have ended (R11)."""
     role, was = after.role, before.role
     same_role = type(role) is type(was) and _own_ballot(role) == _own_ballot(was)
     if same_role and after.leader == before.leader:
@@ -119,22 +127,51 @@ def difference(before: State, after: State) -> RoleChange | None:
         case Leader(ballot=ballot):
             why = "a quorum promised"
         case Candidate(ballot=ballot):
-            why = "no other voter hears from a leader"
-        case Polling():
-            ballot, why = after.promised, "no message from a leader for an election timeout"
-        case _:
-            ballot = after.leader
-            if isinstance(was, Leader) and after.promised <= was.ballot:
-                why = "no answer from an accept quorum for an election timeout"
-            elif isinstance(was, Leader | Candidate) and after.promised > was.ballot:
-                why = f"ballot {after.promised} is higher"
-            elif after.leader != NO_BALLOT:
-                why = f"voter {after.leader.voter} leads"
+            if isinstance(event, Receive) and isinstance(event.message, HandOver):
+                why = f"voter {event.sender} handed over"
+            elif isinstance(was, Leader | Candidate):
+                why = _why_given_up(was, after, event) or "more slots must be recovered"
             else:
-                why = f"promised ballot {after.promised}"
+                why = "no other voter hears from a leader"
+        case Polling():
+            ballot, why = after.promised, _why_polling(before.leader, has_ended=has_leader_ended)
+        case _:
+            ballot, why = after.leader, _why_following(was, after, event)
     return RoleChange(
         role_name(after), role_name(before), ballot, after.leader.voter, after.fixed, why
     )
+
+
+def _why_polling(leader: Ballot, *, has_ended: bool) -> str:
+    if leader == NO_BALLOT:
+        return "no leader is known"
+    if has_ended:
+        return f"voter {leader.voter} seems to have stopped: its port refuses connections"
+    return "no message from a leader for an election timeout"
+
+
+def _why_following(was: Role, after: State, event: Event) -> str:
+    if isinstance(was, Leader | Candidate):
+        if after.promised > was.ballot:
+            return f"ballot {after.promised} is higher"
+        if why := _why_given_up(was, after, event):
+            return why
+    if after.leader != NO_BALLOT:
+        return f"voter {after.leader.voter} leads"
+    return f"promised ballot {after.promised}"
+
+
+def _why_given_up(was: Leader | Candidate, after: State, event: Event) -> str:
+    """Why a leader or candidate has given up its ballot; "" if it is none of the usual reasons."""
+    if isinstance(event, Receive) and isinstance(event.message, Refused):
+        return f"ballot {event.message.promised} is higher"
+    if after.eras is not None and after.eras.now.number != was.ballot.era:
+        return "the set of voters changed"
+    if not isinstance(event, Tick):
+        return ""
+    if isinstance(was, Leader):
+        return "no answer from an accept quorum for an election timeout"
+    return "its election did not finish in time"
 
 
 def percentiles_us(samples: Iterable[tuple[int, int]]) -> tuple[int, int]:

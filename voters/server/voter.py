@@ -856,7 +856,9 @@ class Voter(OwnClients):
         # A leader's role is a new object after most steps, which is no change of role.
         leads_on = type(role) is Leader and type(was) is Leader  # under the same ballot
         if (role is not was and not leads_on) or after.leader != before.leader:
-            self._roles.add(before, after)
+            self._roles.add(before, after, event)
+        elif type(event) is Ended:
+            self._roles.note_ended(event.voter, after)
         if effects.fixed:
             self._applying.fixed.extend(effects.fixed)
             # This vote has completed a quorum. The batcher sends the next Accepts to that quorum at

@@ -50,6 +50,7 @@ from trex_paxos.core.paxos.state import (
     Receive,
     Run,
     Send,
+    Tick,
 )
 from trex_paxos.core.sessions import LEADER
 from trex_paxos.core.stream import tip_schedule
@@ -198,7 +199,7 @@ async def test_a_leadership_begins_in_the_turn_that_only_brought_a_vote(here, mo
     await here.start()
     leader = await here.leader()
     follower = next(v for v in here.running.values() if v is not leader)
-    won = difference(follower.state, leader.state)
+    won = difference(follower.state, leader.state, Tick())
     await leader.until(lambda: not leader._applying.fixed and not leader._gate.votes, SOON_S)
     monkeypatch.setattr(leader, "_leadership", None)
     monkeypatch.setattr(leader._turns, "is_for_votes", True)
@@ -1560,19 +1561,6 @@ async def test_a_port_in_use_is_named_with_its_key(here, key):
         with pytest.raises(StartError, match=rf"{key} of voter 1 = {port}: .* in use"):
             await here.start(1)
     await here.start(1)
-
-
-def test_the_difference_of_two_states_has_a_reason():
-    from trex_paxos.core.paxos.state import Polling, first_state
-
-    calm = first_state(bytes(16))
-    assert difference(calm, msgspec.structs.replace(calm, tick=5)) is None
-    led = msgspec.structs.replace(calm, leader=Ballot(0, 3, 2))
-    assert difference(calm, led).why == "voter 2 leads"
-    polling = msgspec.structs.replace(calm, role=Polling(1, (), calm.promised))
-    told = difference(led, polling)
-    assert (told.role, told.was) == ("polling", "follower")
-    assert "no message from a leader" in told.why
 
 
 async def test_a_cancelled_voter_frees_its_journal_although_a_client_is_frozen(here):

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 import time
 
-from trex_paxos.core.paxos.state import Receive, State
-from trex_paxos.core.wire.messages import NO_BALLOT, Prepare
+from trex_paxos.core.paxos.state import Event, Receive, State
+from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, Prepare
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.server.status import RoleChange, StatusReporter, difference
 
@@ -23,10 +23,19 @@ class RoleLog:
         """The changes that are not logged yet."""
         self._leaderless_tick: int | None = state.tick
         self._logged_other_data = False
+        self._ended: tuple[Ballot, int] | None = None
+        """The leader whose process seemed to have ended, and the tick at which it was last heard.
+        If that was wrong, its next heartbeat changes the tick."""
 
-    def add(self, before: State, after: State) -> None:
-        """Collect the change between two states, if there is a change worth logging."""
-        changed = difference(before, after)
+    def note_ended(self, voter: int, state: State) -> None:
+        """Note that the process of ``voter`` seems to have ended, which has led to ``state``."""
+        if voter == state.leader.voter:
+            self._ended = state.leader, state.heard_tick
+
+    def add(self, before: State, after: State, event: Event) -> None:
+        """Collect the change that ``event`` has caused, if there is a change worth logging."""
+        has_ended = self._ended == (before.leader, before.heard_tick)
+        changed = difference(before, after, event, has_leader_ended=has_ended)
         if changed is not None:
             self.changes.append(changed)
 

@@ -1,17 +1,17 @@
 """Health rules for the voters as a group: whether they have a quorum and a working leader, and how
-often the leader changes.
+often they lose it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from trex_paxos.core.wire.messages import Ballot
 from trex_paxos.health import fmt
 from trex_paxos.health.codes import Code
 from trex_paxos.health.evidence.evidence import Evidence, Report
-from trex_paxos.health.evidence.heard import PAST_WHY, Heard
+from trex_paxos.health.evidence.heard import Heard, Span
 from trex_paxos.health.evidence.heartbeats import claimants, heard_now
 from trex_paxos.health.evidence.majority import (
     FULL_LINK_ADVICE,
@@ -23,11 +23,11 @@ from trex_paxos.health.finding import Finding, well
 from trex_paxos.health.fmt import age, plural
 
 ELECTIONS_MS: Final = 600_000
-"""The period over which changes of leader are counted."""
+"""The period over which losses of the leader are counted."""
 LEADERS_OFTEN: Final = 4
-"""This many new leaders within ELECTIONS_MS are too many.
+"""This many lost leaders within ELECTIONS_MS are too many.
 
-One change is normal, and two can result from a failed start.
+One loss is normal, and two can result from a failed start.
 """
 STUCK_MS: Final = 1_000
 """Proposed slots that are not committed after this time are stuck. Commits take far less."""
@@ -186,20 +186,34 @@ def heartbeats(evidence: Evidence) -> Iterator[Finding]:
 
 
 def elections(evidence: Evidence) -> Iterator[Finding]:
-    """Warn if the leader changes too often."""
-    elected_ms: dict[Ballot, int] = {}
-    for span in evidence.view.spans:
-        if span.role == "leader" and span.why != PAST_WHY:
-            elected_ms.setdefault(span.ballot, span.from_ms)
-    changes = sum(evidence.view.now_ms - each <= ELECTIONS_MS for each in elected_ms.values())
-    if changes >= LEADERS_OFTEN:
+    """Warn if the cluster loses its leader too often."""
+    view = evidence.view
+    losses = sum(view.now_ms - each <= ELECTIONS_MS for each in _failovers_ms(view.spans))
+    times = f"{plural(losses, 'time')} in the last {age(ELECTIONS_MS)}"
+    if losses >= LEADERS_OFTEN:
         yield Finding(
             "elections", "warn", "cluster",
-            f"the leader changed {changes} times in the last {fmt.age(ELECTIONS_MS)}",
+            f"the voters lost their leader {times}",
             "The logs of the voters and the timeline of `trex-dash` say why. The usual causes are "
-            "slow disks, full links and overloaded machines: [timing] election_ticks_min must be "
-            "longer than their pauses.",
+            "crashes, slow disks, full links and overloaded machines: [timing] election_ticks_min "
+            "must be longer than their pauses.",
             Code.ELECTIONS,
         )  # fmt: skip
-    words = f"{plural(changes, 'change')} of leader seen in the last {age(ELECTIONS_MS)}"
-    yield well("elections", "cluster", words)
+    yield well("elections", "cluster", f"the voters were seen to lose their leader {times}")
+
+
+def _failovers_ms(spans: Iterable[Span]) -> Iterator[int]:
+    """The times at which a voter replaced a lost leader.
+
+    Such a voter polls before it becomes a candidate, which it skips in a hand-over. The first
+    election of an era (a set of voters) replaces no lost leader either.
+    """
+    has_polled: dict[int, bool] = {}
+    led: Ballot | None = None
+    for span in spans:
+        if span.role == "leader" and (led is None or span.ballot > led):
+            if led is not None and led.era == span.ballot.era and has_polled.get(span.voter):
+                yield span.from_ms
+            led = span.ballot
+        if span.role != "candidate":
+            has_polled[span.voter] = span.role == "polling"
