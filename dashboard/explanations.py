@@ -9,6 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from trex_paxos.core.eras import slots_between
 from trex_paxos.core.maps import Map
 from trex_paxos.core.stream.freshness import STALE_MS
 from trex_paxos.core.stream.listener_faults import unconfirmed_ms
@@ -118,7 +119,7 @@ def explain_voter(view: View, voter: int) -> str:
         f"- **accepted {fmt.count(digest.last_accepted)}**: the highest slot on the voter's disk. "
         "A slot that a majority has accepted is committed.\n"
         f"- **committed {fmt.count(digest.fixed)}**: as far as the voter knows, nothing up to here "
-        f"can change any more; {fmt.plural(to_tip, 'slot')} behind the newest.\n"
+        f"can change any more; the voter is {fmt.behind(to_tip)}.\n"
         f"- **applied {fmt.count(digest.applied)}**: the voter's state is as of this slot.\n"
         f"- **journal {fmt.size(digest.journal_bytes)}**, {fmt.size(digest.free_bytes)} free; "
         f"the newest snapshot is at slot {fmt.count(digest.snapshot_slot)}.\n"
@@ -241,7 +242,7 @@ def explain_listener(view: View, name: str, instance: int) -> str:
     same = {key: each for key, each in view.listeners.items() if key[0] == name}
     found = findings(replace(view, listeners=Map(same)))
     own = [each for each in found if each.subject == f"listener {name}"]
-    if report.gaps >= GAPS_MANY and report.gaps * 100 > report.applied:
+    if report.gaps >= GAPS_MANY and report.gaps * 100 > slots_between(0, report.applied):
         words, advice = (
             (
                 "has missed parts of the stream often, relative to the number of slots that it has "
@@ -254,7 +255,7 @@ def explain_listener(view: View, name: str, instance: int) -> str:
     ago = fmt.age(view.now_ms - known.heard_ms)
     through = "directly" if known.direct else "through a voter"
     stored = "has no store" if report.stored < 0 else f"stored slot {fmt.count(report.stored)}"
-    behind = f"**{fmt.plural(lag, 'slot')}** behind"
+    behind = f"**{fmt.behind(lag)}**"
     if unconfirmed_ms(report) >= STALE_MS:  # it cannot know its lag
         behind = f"its copy was **{fmt.age(unconfirmed_ms(report))} old** at that report"
     elif known.silent:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 import msgspec
 
 from trex_paxos.add_ons import AddOnModule
+from trex_paxos.core.eras import slots_between
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.members.routing import Pick
 from trex_paxos.core.metadata.owners import Owner
@@ -460,8 +461,9 @@ class MemoryReads(ABC):
 
     @property
     def lag(self) -> int:
-        """How many slots :attr:`applied` is behind :attr:`tip`."""
-        return max(0, self.tip - self.applied)
+        """How many slots :attr:`applied` is behind :attr:`tip`, without those that a recovery has
+        skipped."""
+        return slots_between(self.applied, self.tip)
 
     @replaceable_property
     def ready(self) -> bool:
@@ -484,7 +486,7 @@ class MemoryReads(ABC):
             applied,
             self.stored,
             tip,
-            tip - applied,
+            slots_between(applied, tip),
             self._is_ready(follower),
             dict(sorted(dict(follower.counters).items())),
             follower.listeners_counted,

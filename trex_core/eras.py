@@ -58,6 +58,9 @@ GENERATION_BITS: Final = 16
 """The low bits of an era's number count the changes of voters. The others name a recovery."""
 GENERATION_SLOTS: Final = 1 << 20
 """A recovery's slot is its generation times this number."""
+JUMP_SLOTS: Final = 1 << 31
+"""Slots that are this far apart count as separated by a recovery or a restore, which skip slots.
+This is only for reports: a recovery within half an hour of another skips fewer."""
 
 _ERA: Final = Kind.ERA
 _decoder: Final = msgspec.msgpack.Decoder(EraChange)
@@ -66,6 +69,17 @@ _decoder: Final = msgspec.msgpack.Decoder(EraChange)
 def generation_of(eras: Eras | None) -> int:
     """The generation of the newest recovery that ``eras`` follow (IP1); 0 if there was none."""
     return 0 if eras is None else eras.now.number >> GENERATION_BITS
+
+
+def slots_between(low: int, high: int) -> int:
+    """How many slots a process at slot ``low`` is behind slot ``high``, for a report.
+
+    If a recovery or a restore lies between them, the slots that it has skipped do not count. The
+    result is then a lower bound, of at least 1.
+    """
+    if high - low < JUMP_SLOTS:
+        return max(0, high - low)
+    return max(1, high % GENERATION_SLOTS)
 
 
 def is_dormant(eras: Eras | None) -> bool:

@@ -22,6 +22,7 @@ from textual.message import Message
 from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
+from trex_paxos.core.eras import slots_between
 from trex_paxos.core.stream.freshness import STALE_MS
 from trex_paxos.core.stream.listener_faults import (
     Fault,
@@ -49,7 +50,7 @@ from trex_paxos.health.evidence.heard import (
     listener_silent_ms,
     replaced_listeners,
 )
-from trex_paxos.health.fmt import age, count, plural, version_order
+from trex_paxos.health.fmt import age, behind, count, plural, version_order
 from trex_paxos.health.judge.listeners import TEXTS, fault_words
 
 Key: TypeAlias = tuple[str, int]
@@ -536,7 +537,7 @@ One character for each listener, in order of name, so that each keeps its place:
         if listener is None or how is None:
             return tuple(("", "") for _ in COLUMNS)
         report = listener.report
-        lag = lag_slots(self._view, listener)
+        lag = slots_between(report.applied, report.applied + lag_slots(self._view, listener))
         old = "dim" if how.stale else ""
         name = f"{key[0]} (twice)" if key[0] in self._twice else key[0]
         version = report.version if report.version == self._version else f"≠{report.version}"
@@ -602,7 +603,7 @@ One character for each listener, in order of name, so that each keeps its place:
         worst = max(suspects, key=lambda key: lag_slots(view, view.listeners[key]), default=None)
         if worst is None or not (lag := lag_slots(view, view.listeners[worst])):
             return []
-        return [f"{line_of(worst[0])} lags most, by {plural(lag, 'slot')}."]
+        return [f"{line_of(worst[0])} lags most: it is {behind(lag)}."]
 
     def _voter_totals(self) -> list[str]:
         """A sentence with the voters' counts of listeners, if they know more than the dashboard.
@@ -613,9 +614,9 @@ One character for each listener, in order of name, so that each keeps its place:
         known = max((digest.known for digest in totals), default=0)
         if known <= len(self._view.listeners):
             return []
-        behind = max(digest.behind for digest in totals)
+        lagging = max(digest.behind for digest in totals)
         silent = max(digest.silent for digest in totals)
-        return [f"The voters know {count(known)}: {count(behind)} behind, {count(silent)} silent."]
+        return [f"The voters know {count(known)}: {count(lagging)} behind, {count(silent)} silent."]
 
     def _oddities(self, versions: Mapping[str, int]) -> list[str]:
         words = []

@@ -53,6 +53,7 @@ import anyio
 import anyio.abc
 import msgspec
 
+from trex_paxos.core.eras import slots_between
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.runtime.aio.thread_pool import Workers, tell
 from trex_paxos.runtime.interpreter.failures import drop_frames
@@ -586,7 +587,8 @@ class Queries:
         result = running.result
         if result is None:  # there was not even memory for the error
             raise SqlMemoryError(_TAKEN)
-        return msgspec.structs.replace(result, lag=max(result.lag, self._tip() - result.slot))
+        tip = max(result.slot + result.lag, self._tip())
+        return msgspec.structs.replace(result, lag=slots_between(result.slot, tip))
 
     def relieve(self) -> None:
         """Interrupt all running queries because the store needs their memory or disk space, and

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from trex_paxos.core.levels import RINGS_LEVEL
 from trex_paxos.listeners.store.file import StoreError, StoreFile
+from trex_paxos.listeners.store.history import read_gaps
 from trex_paxos.listeners.store.schema import NAMED_RANGES, STATE_TABLES, log_tables
 
 _BUCKET_ROWS: Final = 2048
@@ -101,11 +102,15 @@ def history_by_block(file: StoreFile) -> list[int]:
     larger than the limit of history. So a group's rows count as spread evenly over its blocks, and
     the blocks of its deleted rows are left out."""
     last_slots: dict[int, int] = {}
+    gaps = read_gaps(file)
     for table in log_tables(file.level):
         for group in row_groups(file, table.name):
             kept_count = max(1, round(len(group.blocks) * group.kept_share))
-            span = group.last_slot - group.first_slot
+            inside = [gap for gap in gaps if group.first_slot < gap.start < group.last_slot]
+            span = group.last_slot - group.first_slot - sum(map(len, inside))
             for number, block in enumerate(group.blocks[-kept_count:], 1):
                 slot = group.first_slot + span * number // kept_count
+                for gap in inside:  # a gap has no rows, however long it is
+                    slot += len(gap) if slot >= gap.start else 0
                 last_slots[block] = max(slot, last_slots.get(block, 0))  # groups share blocks
     return sorted(last_slots.values(), reverse=True)

@@ -758,14 +758,21 @@ class Store:
         """Statements that continue ``commits`` and ``history``, which end at slot ``last``, at slot
         ``begin``. ``bridge`` has the net changes in between, if they are known. ``level`` is the
         file's feature level by then, if the level changes."""
-        if self._oldest(begin - 1) > last or self.wanted_from > last:
+        if self._oldest(max(self._slot, begin - 1)) >= begin:  # the later slots reach the limit
             yield from forget(self.held, begin, level or self._file.level)
         elif begin > last + 1:
             yield from leave_gap(self.held, last, begin, bridge)
 
     def _oldest(self, slot: int) -> int:
-        """The first slot whose rows are wanted when ``slot`` is stored."""
-        return 1 if self._history_slots is None else max(1, slot - self._history_slots + 1)
+        """The first slot whose rows are wanted when ``slot`` is stored. The slots in recorded gaps
+        do not count towards the limit, or a recovery's gap would push out all older rows."""
+        if self._history_slots is None:
+            return 1
+        oldest = slot - self._history_slots + 1
+        if oldest < self.held.complete_from:
+            # With several gaps this may be too low, until the oldest stretch has been removed.
+            oldest -= self.held.missing_slots
+        return max(1, oldest)
 
     def _is_surplus(self, oldest: int) -> bool:
         """True if the rows of slots below ``oldest`` are worth removing: history is limited to a
@@ -791,10 +798,12 @@ class Store:
         """Read which slots ``commits`` and ``history`` hold."""
         before, self.held = self.held, read_held(self._file)
         if self.held.missing_slots > before.missing_slots:
+            cause = "the voters no longer had those slots when this listener asked"
+            if self.held.skipped_slots > before.skipped_slots:
+                cause = "a recovery or restore has skipped slots"
             why = (
-                f"commits and history are missing {self.held.missing_slots:,} slots before slot "
-                f"{self.held.complete_from}, because the voters no longer had them when this "
-                "listener asked. The older rows are kept. The table history_gaps lists the gaps"
+                f"commits and history have a gap before slot {self.held.complete_from}, because "
+                f"{cause}. The older rows are kept. The table history_gaps lists the gaps"
             )
             log_event(_log, logging.WARNING, "listener.history.gap", {"why": why})
         ((number,),) = self._file.rows("SELECT format FROM internal.identity")

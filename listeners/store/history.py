@@ -4,7 +4,7 @@ the SQL statements that delete old slots from these tables, or record that some 
 The two tables are complete from the slot ``history_from_slot`` onwards, but may have gaps before
 it. If a listener was offline for longer than the voters keep their log, it cannot fetch the slots
 that it missed. It records those slots as a *gap*, and keeps its older rows, which the code calls an
-*earlier stretch*.
+*earlier stretch*. The slots that a recovery skips are a gap too.
 
 A query about a past slot starts from the present state and undoes the later changes. To get past a
 gap, it needs the difference between the states before and after the gap. If the listener knew both
@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from trex_paxos.core.eras import GENERATION_SLOTS, JUMP_SLOTS
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.listeners.store.file import StoreFile
 from trex_paxos.listeners.store.schema import (
@@ -52,11 +53,12 @@ class Bridge(NamedTuple):
 class Held(NamedTuple):
     """Which slots the tables ``commits`` and ``history`` hold. They have no row before
     ``oldest_slot``, and no gap from ``complete_from`` on. ``missing_slots`` is the number of slots
-    in the gaps between the two."""
+    in the gaps between the two, of which recoveries have skipped ``skipped_slots``."""
 
     oldest_slot: int = 1
     complete_from: int = 1
     missing_slots: int = 0
+    skipped_slots: int = 0
 
     @property
     def has_gaps(self) -> bool:
@@ -68,12 +70,20 @@ def read_held(file: StoreFile) -> Held:
     """Which slots the tables ``commits`` and ``history`` of ``file`` hold. Raises DuckDB's
     errors."""
     ((complete_from,),) = file.rows("SELECT history_from_slot FROM internal.cursor")
-    oldest_slot, missing_slots = None, None
-    if file.has_table("earlier_history"):
-        ((oldest_slot, missing_slots),) = file.rows(
-            "SELECT min(first_slot), sum(gap_end - last_slot) FROM internal.earlier_history"
-        )
-    return Held(oldest_slot or complete_from, complete_from, missing_slots or 0)
+    if not (gaps := read_gaps(file)):
+        return Held(complete_from, complete_from)
+    ((oldest_slot,),) = file.rows("SELECT min(first_slot) FROM internal.earlier_history")
+    # A recovery continues at a multiple of GENERATION_SLOTS. The slots after that one were missed.
+    skipped = (len(gap) - gap[-1] % GENERATION_SLOTS for gap in gaps if len(gap) >= JUMP_SLOTS)
+    return Held(oldest_slot, complete_from, sum(map(len, gaps)), sum(skipped))
+
+
+def read_gaps(file: StoreFile) -> list[range]:
+    """The slots of each gap in the history of ``file``, ascending. Raises DuckDB's errors."""
+    if not file.has_table("earlier_history"):
+        return []
+    found = file.rows("SELECT last_slot, gap_end FROM internal.earlier_history ORDER BY gap_end")
+    return [range(last + 1, end + 1) for last, end in found]
 
 
 def stale_gaps(file: StoreFile, held: Held) -> Iterator[Statement]:

@@ -401,8 +401,8 @@ MACROS: Final = (
         WHEN asked_slot IS NULL THEN error('the slot is NULL; give the number of a slot')
         WHEN gap IS NOT NULL THEN error(
             'slot ' || asked_slot || ' is in a gap of history: slots ' || gap[1] || ' to '
-            || gap[2] || ' had left the log of the voters before this listener got them. '
-            || 'Ask another listener, or for a slot outside history_gaps')
+            || gap[2] || ' were skipped by a recovery, or had left the log of the voters before '
+            || 'this listener got them. Ask another listener, or for a slot outside history_gaps')
         WHEN asked_slot < first_slot - 1 THEN error(
             'history begins at slot ' || first_slot || ' here. Ask for slot '
             || first_slot - 1 || ' or a later one, not ' || asked_slot)

@@ -66,8 +66,9 @@ _SLOT_AT: Final = f"""CREATE OR REPLACE MACRO main.slot_at(at_time) AS (
         WHEN utc > found.time AND gap.first_slot < coalesce(following.slot, gap.last_slot + 1)
         THEN error(
             utc || ' UTC is in a gap of history, which begins after ' || found.time
-            || ' UTC: slots ' || gap.first_slot || ' to ' || gap.last_slot || ' had left the log '
-            || 'of the voters before this listener got them. Ask another listener')
+            || ' UTC: slots ' || gap.first_slot || ' to ' || gap.last_slot || ' were skipped by a '
+            || 'recovery, or had left the log of the voters before this listener got them. Ask '
+            || 'another listener')
         WHEN following.slot IS NULL AND utc > found.time AND utc > known.until THEN error(
             utc || ' UTC is too recent: the data of this listener may be out of date, so the last '
             || 'time that it can answer is ' || greatest(known.until, found.time)

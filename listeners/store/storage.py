@@ -96,7 +96,7 @@ class Storage:
             free_bytes=None if disk is None else disk.free_bytes,
             reserve_bytes=None if disk is None else disk.reserve_bytes,
             oldest_slot=store.held.oldest_slot,
-            missing_slots=store.held.missing_slots,
+            missing_slots=store.held.missing_slots - store.held.skipped_slots,
         )
 
     def _measure(self) -> tuple[int, Disk | None]:

@@ -165,3 +165,12 @@ def test_why_a_change_has_no_effect_is_said_in_words():
 )
 def test_a_change_without_effect_leaves_the_voters_as_they_are(value):
     assert eras_after(None, GENESIS, 1, (FORMED, value)) == first_eras(GENESIS)
+
+
+@pytest.mark.parametrize(
+    ("low", "high", "slots"),
+    [(9, 5, 0), (5, 9, 4), (5, 2**30, 2**30 - 5), (5, 2**45, 1), (5, 2**45 + 70, 70),
+     (2**45, 2**45 + 2**30, 2**30)],
+)  # fmt: skip
+def test_the_slots_that_a_recovery_skips_do_not_count(low, high, slots):
+    assert rules.slots_between(low, high) == slots

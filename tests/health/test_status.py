@@ -29,6 +29,7 @@ POLLS = {"role": "polling", "ballot": Ballot(), "quorum_age_ms": 5_000}
         (Cluster(changes={1: FULL, 4: FULL, 5: FULL}), False, set(), "only 2 voters can accept"),
         (Cluster(changes={1: None, 2: None}), True, {1, 2}, "Do not stop any running voter"),
         (Cluster(changes={1: {"fixed": 9}, 2: {"fixed": 9}}), True, {1, 2}, "49,991 slots behind"),
+        (Cluster(changes={v: {"fixed": 2**45} for v in (3, 4, 5)}), True, {1, 2}, "behind a recov"),
         (Cluster(3, cuts=((2, 3), (3, 2))), True, {2, 3}, "no contact with the leader"),
         (Cluster(3, cuts=((2, 3),)), True, {2, 3}, "although the leader hears it"),
         (Cluster(3, cuts=((3, 2),)), True, {2, 3}, "not been heard from by the leader for 60 s"),

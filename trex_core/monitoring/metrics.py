@@ -9,6 +9,7 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
+from trex_paxos.core.eras import slots_between
 from trex_paxos.core.machine import SERVICE_PREFIX
 from trex_paxos.core.monitoring.services import count_buckets
 from trex_paxos.core.monitoring.vitals import (
@@ -529,7 +530,7 @@ LISTENER: Final = (
         "trex_listener_lag_slots",
         "gauge",
         "Committed slots that the listener has not applied",
-        lambda v, _: v.tip - v.applied,
+        lambda v, _: slots_between(v.applied, v.tip),
     ),
     Metric(
         "trex_listener_lag_seconds",

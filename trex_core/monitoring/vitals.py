@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, TypeAlias
 import msgspec
 
 from trex_paxos.core.addresses import with_port
+from trex_paxos.core.eras import JUMP_SLOTS
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.monitoring.alarms import divergence_words, listener_words
 from trex_paxos.core.stream.freshness import NEVER, OLD_MS
@@ -445,6 +446,8 @@ def _voter(vitals: VoterVitals, silent_ms: int) -> Iterator[Check]:
     votes = vitals.votes and status.dormancy is None
     yield Check("vote", "" if votes else _why_no_vote(status, has_quorum=has_quorum))
     behind = f"it is missing {vitals.lacks:,} slots of the log, and is fetching them"
+    if vitals.lacks >= JUMP_SLOTS:
+        behind = "it is behind a recovery or restore, and is fetching the data"
     yield Check("log", behind if vitals.lacks > BEHIND_SLOTS else "")
     full = f"its disk is full: {status.free_bytes >> 20} MiB are free. It accepts no writes"
     stalled = f"its disk has not finished a sync for {waits.sync_ms / 1000:.1f} s"

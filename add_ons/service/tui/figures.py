@@ -8,6 +8,7 @@ from typing import Final
 
 from rich.cells import cell_len
 
+from trex_paxos.core.eras import slots_between
 from trex_paxos.core.metadata.calls import BUCKETS
 from trex_paxos.core.monitoring.services import unpack_buckets
 from trex_paxos.dashboard.state.service_view import MethodView, ServiceView
@@ -65,7 +66,7 @@ def headline(view: View, width: int) -> Line:
 def _facts(view: View, service: ServiceView, width: int) -> Iterator[tuple[str, list[Piece]]]:
     """The lines between the headline and the table, each with a label."""
     figures = service.figures
-    ago = plural(max(0, view.tip_slot - figures.state_slot), "slot")
+    ago = plural(slots_between(figures.state_slot, view.tip_slot), "slot")
     state = f"{size(figures.state_bytes)} encoded, measured {ago} ago"
     yield "state", [(state if figures.state_slot else "not measured yet", "")]
     limit_ms = listener_silent_ms(view)

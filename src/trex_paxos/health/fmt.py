@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.eras import JUMP_SLOTS
 from trex_paxos.core.metadata.commands import BytesEntry, ConfigEntry, Lease
 
 _MINUTE_MS: Final = 60_000
@@ -86,6 +87,14 @@ def moment(at_ms: int, *, millis: bool = False) -> str:
 def plural(number: int, noun: str, nouns: str = "") -> str:
     """A count with its noun: "1 voter", "2 voters". Pass ``nouns`` for an irregular plural."""
     return f"{number:,} {noun if number == 1 else nouns or noun + 's'}"
+
+
+def behind(slots: int) -> str:
+    """The difference of two slots in words: "12 slots behind". Across a recovery, which skips
+    slots, that number would mean nothing."""
+    if slots >= JUMP_SLOTS:
+        return "behind a recovery or restore"
+    return f"{plural(slots, 'slot')} behind"
 
 
 _MARKDOWN: Final = str.maketrans({each: f"\\{each}" for each in "\\`*_{}[]<>()#+-.!|~&:@/=$^\"'"})

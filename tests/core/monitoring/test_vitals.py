@@ -200,6 +200,11 @@ def test_a_listener_that_differs_or_has_no_metadata_is_not_ready():
     assert values(LISTENER, differing)["trex_diverged_slot"] == 2048
 
 
+def test_the_slots_that_a_recovery_skips_are_not_reported_as_missing():
+    assert values(LISTENER, replace(LISTENER_A, tip=2**45 + 7))["trex_listener_lag_slots"] == 7
+    assert "behind a recovery" in dict(checks(replace(VOTER_2, lacks=2**45), NOW_S))["log"]
+
+
 def test_the_metrics_of_a_listener():
     found = values(LISTENER, LISTENER_A)
     assert (found["trex_listener_lag_slots"], found["trex_listener_lag_seconds"]) == (2, 1.5)

@@ -7,12 +7,15 @@ import pytest
 
 from tests.listeners.feed import GENESIS, Feed
 from tests.listeners.store.test_database import open_store, rows
+from tests.listeners.store.test_history_size import checkpoint, puts
+from trex_paxos.core.eras import GENERATION_SLOTS
 from trex_paxos.core.metadata.commands import ConfigDelete, ConfigPut, LevelRaise, MemberJoin
 from trex_paxos.listeners.changes import difference
 from trex_paxos.listeners.store.history import Bridge
 from trex_paxos.listeners.store.load import Stored
 
 CONFIG = "SELECT key, value FROM config_at({}) ORDER BY key"
+RECOVERY = 36_000_000 * GENERATION_SLOTS
 
 
 class Absences:
@@ -20,7 +23,7 @@ class Absences:
 
     def __init__(self, path, level=1, **arguments):
         self.feed, self.keys = Feed(), {}
-        self.store = open_store(path, fills=True, **arguments)
+        self.store = open_store(path, **{"fills": True} | arguments)
         first = self.feed.start()
         if level > 1:
             first.append(self.feed.command(LevelRaise(level)))
@@ -51,6 +54,16 @@ class Absences:
         assert self.store.fill(past.slot + 1, past, later, bridge)
         return last + 1, past.slot
 
+    def recover(self, slot):
+        """Follow a recovery, which continues at ``slot``."""
+        self.feed.slot = slot
+        past = Stored(slot, self.feed.chain, GENESIS, self.feed.sessions, self.feed.metadata)
+        self.store.reset(*past[:5])
+        assert self.store.fill(slot + 1, past, [])
+
+    def held(self):
+        return [slot for (slot,) in rows(self.store, "SELECT slot FROM commits ORDER BY slot")]
+
 
 @pytest.mark.parametrize("level", [1, 6])
 def test_old_rows_stay_and_time_travel_crosses_the_gaps(tmp_path, level, caplog):
@@ -66,7 +79,7 @@ def test_old_rows_stay_and_time_travel_crosses_the_gaps(tmp_path, level, caplog)
     missing = {slot for first, last in gaps for slot in range(first, last + 1)}
     held = [slot for (slot,) in rows(store, "SELECT slot FROM commits ORDER BY slot")]
     assert held == [slot for slot in range(1, life.feed.slot + 1) if slot not in missing]
-    assert store.held == (1, gaps[-1][1] + 1, 10)
+    assert store.held == (1, gaps[-1][1] + 1, 10, 0)
     for slot, keys in life.keys.items():
         if slot in missing and slot + 1 in missing:
             with pytest.raises(duckdb.Error, match=f"slot {slot} is in a gap of history"):
@@ -109,11 +122,65 @@ def test_the_limit_removes_the_rows_before_a_gap_and_then_the_gap(tmp_path, monk
     life.follow(8)
     first, last = life.miss(4)
     life.follow(3)
-    assert life.store.held == (life.feed.slot - 14, last + 1, 4)
+    assert life.store.held == (life.feed.slot - 14 - 4, last + 1, 4, 0)
     assert rows(life.store, CONFIG.format(first - 2)) == life.keys[first - 2]
     life.follow(12)
-    assert life.store.held == (life.feed.slot - 14, life.feed.slot - 14, 0)
+    assert life.store.held == (life.feed.slot - 14, life.feed.slot - 14, 0, 0)
     assert rows(life.store, "FROM history_gaps") == rows(life.store, "FROM internal.bridges") == []
+    life.store.close()
+
+
+@pytest.mark.parametrize("fills", [True, False])
+def test_a_recovery_pushes_no_rows_out_of_a_limit_in_slots(tmp_path, monkeypatch, caplog, fills):
+    monkeypatch.setattr("trex_paxos.listeners.store.database.SURPLUS_SLOTS", 1)
+    life = Absences(tmp_path / "store.duckdb", history_slots=15, fills=fills)
+    life.follow(6)
+    slots = life.held()
+    for recovery in (RECOVERY, RECOVERY + 8 * GENERATION_SLOTS):
+        life.recover(recovery)
+        life.follow(2)
+        slots += [recovery + 1, recovery + 2]
+        assert life.held() == slots
+    assert "a recovery or restore has skipped slots" in caplog.text
+    life.store.close()
+    life.store = open_store(tmp_path / "store.duckdb", history_slots=15, fills=fills)
+    for count in (5, 6, 4):
+        slots += range(life.feed.slot + 1, life.feed.slot + count + 1)
+        life.follow(count)
+        life.store.tidy()
+        assert life.held() == slots[-15:]
+    assert not life.store.held.has_gaps
+    life.store.close()
+
+
+def test_only_the_slots_after_a_recovery_count_as_missed(tmp_path):
+    life = Absences(tmp_path / "store.duckdb")
+    life.miss(4)
+    life.recover(RECOVERY + 5)
+    assert life.store.held.missing_slots - life.store.held.skipped_slots == 4 + 5
+    life.store.close()
+
+
+def test_slots_that_a_limit_does_not_want_leave_no_gap(tmp_path):
+    life = Absences(tmp_path / "store.duckdb", history_slots=3)
+    life.recover(RECOVERY)
+    life.follow(2)
+    life.miss(20)
+    assert life.held() == [life.feed.slot - 2, life.feed.slot - 1, life.feed.slot]
+    assert not life.store.held.has_gaps
+    life.store.close()
+
+
+def test_a_recovery_pushes_no_rows_out_of_a_limit_in_bytes(tmp_path):
+    life = Absences(tmp_path / "store.duckdb")
+    life.store.write(life.feed.batch(puts(life.feed, 32, 125_000)))
+    life.recover(RECOVERY)
+    life.follow(1)
+    checkpoint(life.store)
+    life.store.close()
+    life.store = open_store(tmp_path / "store.duckdb", history_bytes=6 << 20)
+    life.store.tidy()
+    assert 8 < len(life.held()) < 32
     life.store.close()
 
 

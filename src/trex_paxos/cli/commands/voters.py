@@ -29,7 +29,7 @@ lazy from trex_paxos.client.change_voters import Copied, address_of, change_vote
 lazy from trex_paxos.client.driver.driver import Driver, admin_of
 lazy from trex_paxos.core.addresses import with_port
 lazy from trex_paxos.core.cluster import ClusterConfig
-lazy from trex_paxos.core.eras import GENERATION_SLOTS
+lazy from trex_paxos.core.eras import GENERATION_SLOTS, slots_between
 lazy from trex_paxos.core.seed import LIFE_SLOTS
 lazy from trex_paxos.core.wire.messages import Eras, Status
 lazy from trex_paxos.health import fmt
@@ -308,7 +308,7 @@ def _rows(
             "role": "learner" if learns and role != "dormant" else role,
             "address": with_port(entry.host, entry.client_port),
             "fixed" if as_json else "committed": fixed,
-            "behind": None if fixed is None else newest - fixed,
+            "behind": None if fixed is None else slots_between(fixed, newest),
         }
         if as_json:
             row |= {"heard_ms": 0 if answers else heard_ms}

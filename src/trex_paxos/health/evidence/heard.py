@@ -661,7 +661,7 @@ def _with_tip(view: Heard, known: VoterView, event: Tipped) -> Heard:
     bound = behind_slots(view)
     lags = lag > (bound // 4 if known.lags else bound)
     if lags != known.lags:
-        text = f"is {fmt.plural(lag, 'slot')} behind" if lags else "has caught up"
+        text = f"is {fmt.behind(lag)}" if lags else "has caught up"
         view = _log(view, at_ms, "warn" if lags else "good", name, text)
     stuck_ms = None
     if tip.leading and digest.proposed > digest.fixed:
@@ -1134,7 +1134,7 @@ def is_overdue(listener: ListenerView, now_ms: int, silent_ms: int) -> bool:
 def _lag_words(report: ListenerReport) -> str:
     if has_old_ring(report):
         return "has an old ring"
-    return f"is {fmt.plural(max(0, report.tip - report.applied), 'slot')} behind"
+    return f"is {fmt.behind(max(0, report.tip - report.applied))}"
 
 
 def _reported(view: Heard, report: ListenerReport, heard_ms: int, *, direct: bool) -> Heard:

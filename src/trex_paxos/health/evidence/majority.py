@@ -754,7 +754,7 @@ def _own_causes(voter: Known) -> Iterable[Cause]:
         yield Cause(
             Code.VOTER_BEHIND,
             "behind",
-            f"is {fmt.plural(voter.behind, 'slot')} behind and is catching up",
+            f"is {fmt.behind(voter.behind)} and is catching up",
             "Wait until it has caught up. If `committed` does not rise, check its disk and its "
             "network.",
         )

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from statistics import median
 from typing import Final
 
+from trex_paxos.core.eras import slots_between
 from trex_paxos.core.monitoring.vitals import (
     JOURNAL_CORRUPT,
     LONG_SYNC_KEPT_MS,
@@ -182,7 +183,7 @@ def journal(evidence: Evidence) -> Iterator[Finding]:
     known = evidence.reports
     for voter, each in known.items():
         largest = max(largest, each.journal_bytes)
-        age_slots = max(0, each.applied - each.snapshot_slot)
+        age_slots = slots_between(each.snapshot_slot, each.applied)
         oldest = max(oldest, age_slots)
         if age_slots > SNAPSHOT_STEPS * step:
             yield Finding(

@@ -200,8 +200,7 @@ def troubles(evidence: Evidence) -> Iterator[Finding]:
         Code.LISTENER_BEHIND,
         "behind",
         lambda each: (
-            f"is {fmt.plural(lag_slots(view, each), 'slot')} behind, for "
-            f"{fmt.age(each.report.behind_ms)}"
+            f"is {fmt.behind(lag_slots(view, each))}, for {fmt.age(each.report.behind_ms)}"
         ),
         evidence.known_causes.of_lagging_listener()
         or "It catches up automatically, and no commit waits for it. If it stays behind, its "

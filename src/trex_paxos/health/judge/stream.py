@@ -299,7 +299,7 @@ def freshness(evidence: Evidence) -> Iterator[Finding]:
         if lag > behind_slots(view):
             yield Finding(
                 "this machine", "warn", "here",
-                f"the listener of this dashboard is {fmt.plural(lag, 'slot')} behind",
+                f"the listener of this dashboard is {fmt.behind(lag)}",
                 evidence.known_causes.of_lagging_listener()
                 or "The members, rings and SQL results shown here are that far behind. The "
                 "information about the voters is current.",

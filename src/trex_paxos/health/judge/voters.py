@@ -27,7 +27,7 @@ from trex_paxos.health.evidence.majority import (
 )
 from trex_paxos.health.evidence.reply import Reply
 from trex_paxos.health.finding import Finding, Level, unchecked, well
-from trex_paxos.health.fmt import age, count, plural
+from trex_paxos.health.fmt import age, behind, count, plural
 from trex_paxos.health.judge.stream import ARCHIVE_CAUSES, NOT_ALLOWED
 
 TCP_MS_MAX: Final = 300
@@ -265,8 +265,7 @@ def lag(evidence: Evidence) -> Iterator[Finding]:
     worst = newest - min(each.fixed for each in known.values())
     yield well(
         "lag of voters", "cluster",
-        f"committed up to slot {count(newest)}; the slowest voter is behind by "
-        f"{plural(worst, 'slot')}",
+        f"committed up to slot {count(newest)}; the slowest voter is {behind(worst)}",
     )  # fmt: skip
 
 

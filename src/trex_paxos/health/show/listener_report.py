@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from trex_paxos.core.eras import slots_between
 from trex_paxos.core.metadata.nodes.view import named
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.core.stream.census import Counted, Doubt
@@ -48,7 +49,7 @@ def rows(survey: Survey, slot: int | None, *, as_json: bool) -> list[dict[str, o
         row: dict[str, object] = {
             "name": report.name if as_json else one_line(report.name),
             "slot": report.applied,
-            "lag": max(0, survey.newest_slot - report.applied),
+            "lag": slots_between(report.applied, survey.newest_slot),
         }
         if as_json:
             row["age_s"] = None if ring_ms is None else ring_ms / 1000
