@@ -194,7 +194,7 @@ def test_the_advice_on_even_shares_leaves_tokens_for_new_members(client, monkeyp
     for number in range(25):
         client.join(f"web/{number}")
     (advice,) = re.findall(r"trex (config put .*)", Ran("ring", "--ring", "web").out)
-    assert advice.endswith(" 4") and Ran(*advice.split()).code == 0
+    assert advice.endswith(" 4 --force") and Ran(*advice.split()).code == 0
     said = Ran("ring", "--ring", "web").out
     assert "fewer tokens for new members" in said and "config put" not in said
 

@@ -105,8 +105,7 @@ def test_apply_shows_the_difference_and_writes_it(fake, file):
     tried = config("apply", path, "--dry-run")
     assert (tried.code, stored(fake)) == (1, {"same": "1", "other": "2", "old": "3"})
     ran = config("apply", path)
-    assert ran.code == 0 and ran.out == 'added "new/key"\nchanged "other"\n'
-    assert tried.out.splitlines() == ['+"new/key" = "true"', '-"other" = "2"', '+"other" = "4"']
+    assert ran.code == 0 and ran.out == tried.out == 'added "new/key"\nchanged "other"\n'
     assert stored(fake) == {"same": "1", "other": "4", "old": "3", "new/key": "true"}
     assert config("apply", path, "--dry-run").code == 0
 

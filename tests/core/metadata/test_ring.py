@@ -89,7 +89,7 @@ def test_known_answers_of_token_derivation():
 
 
 def test_weight_only_adds_tokens():
-    light, heavy = (member_tokens(member("a", weight=w)) for w in (1, 3))
+    light, heavy = (member_tokens(member("a", weight=w), 8) for w in (1, 3))
     assert len(light) == 8 and len(heavy) == 24 and heavy[:8] == light
 
 

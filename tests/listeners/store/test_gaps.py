@@ -178,7 +178,7 @@ def test_a_recovery_pushes_no_rows_out_of_a_limit_in_bytes(tmp_path):
     life.follow(1)
     checkpoint(life.store)
     life.store.close()
-    life.store = open_store(tmp_path / "store.duckdb", history_bytes=6 << 20)
+    life.store = open_store(tmp_path / "store.duckdb", history_bytes=3 << 20)
     life.store.tidy()
     assert 8 < len(life.held()) < 32
     life.store.close()

@@ -11,7 +11,7 @@ _EDITS = (
     ("later", "the setting is never written after a member", LEVELS, "if role.next_slot == 2 and", "if", EVEN + "a_later_leader_writes_it_only_if_nothing_has_happened"),
     ("upgraded", "an older cluster does not get the setting", LEVELS, " and replica.level_first and", " and", EVEN + "raising_the_level_of_an_older_cluster_writes_no_setting"),
     ("service", "a cluster with a service starts empty", "voters/server/replica.py", "self.metadata is None or self.is_service", "self.metadata is None", EVEN + "a_cluster_with_a_service_is_empty"),
-    ("applied", "a file changes the tokens of members only with --force", "src/trex_paxos/cli/edits.py", "if ring.members and", "if False and", "cli/keyfiles/test_ring_tokens.py::test_other_tokens_for_a_ring_with_members_need_force"),
+    ("applied", "a file does not change the tokens of members", "src/trex_paxos/cli/edits.py", "if ring.members else", "if False else", "cli/keyfiles/test_ring_tokens.py::test_a_command_refuses_and_names_the_one_that_changes_the_tokens"),
 )  # fmt: skip
 
 MUTANTS = tuple(one(f"even-ring-{name}", *rest) for name, *rest in _EDITS)
