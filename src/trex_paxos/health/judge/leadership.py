@@ -189,17 +189,17 @@ def elections(evidence: Evidence) -> Iterator[Finding]:
     """Warn if the cluster loses its leader too often."""
     view = evidence.view
     losses = sum(view.now_ms - each <= ELECTIONS_MS for each in _failovers_ms(view.spans))
-    times = f"{plural(losses, 'time')} in the last {age(ELECTIONS_MS)}"
     if losses >= LEADERS_OFTEN:
         yield Finding(
             "elections", "warn", "cluster",
-            f"the voters lost their leader {times}",
+            f"the voters lost their leader {losses} times in the last {age(ELECTIONS_MS)}",
             "The logs of the voters and the timeline of `trex-dash` say why. The usual causes are "
             "crashes, slow disks, full links and overloaded machines: [timing] election_ticks_min "
             "must be longer than their pauses.",
             Code.ELECTIONS,
         )  # fmt: skip
-    yield well("elections", "cluster", f"the voters were seen to lose their leader {times}")
+    words = f"{plural(losses, 'lost leader')} seen in the last {age(ELECTIONS_MS)}"
+    yield well("elections", "cluster", words)
 
 
 def _failovers_ms(spans: Iterable[Span]) -> Iterator[int]:
