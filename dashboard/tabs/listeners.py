@@ -22,7 +22,7 @@ from textual.message import Message
 from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
-from trex_paxos.core.eras import slots_between
+from trex_paxos.core.eras import JUMP_SLOTS, slots_between
 from trex_paxos.core.stream.freshness import STALE_MS
 from trex_paxos.core.stream.listener_faults import (
     Fault,
@@ -50,7 +50,7 @@ from trex_paxos.health.evidence.heard import (
     listener_silent_ms,
     replaced_listeners,
 )
-from trex_paxos.health.fmt import age, behind, count, plural, version_order
+from trex_paxos.health.fmt import age, count, plural, version_order
 from trex_paxos.health.judge.listeners import TEXTS, fault_words
 
 Key: TypeAlias = tuple[str, int]
@@ -603,7 +603,8 @@ One character for each listener, in order of name, so that each keeps its place:
         worst = max(suspects, key=lambda key: lag_slots(view, view.listeners[key]), default=None)
         if worst is None or not (lag := lag_slots(view, view.listeners[worst])):
             return []
-        return [f"{line_of(worst[0])} lags most: it is {behind(lag)}."]
+        by = plural(lag, "slot") if lag < JUMP_SLOTS else "a recovery or restore"
+        return [f"{line_of(worst[0])} lags most, by {by}."]
 
     def _voter_totals(self) -> list[str]:
         """A sentence with the voters' counts of listeners, if they know more than the dashboard.
@@ -614,9 +615,9 @@ One character for each listener, in order of name, so that each keeps its place:
         known = max((digest.known for digest in totals), default=0)
         if known <= len(self._view.listeners):
             return []
-        lagging = max(digest.behind for digest in totals)
+        behind = max(digest.behind for digest in totals)
         silent = max(digest.silent for digest in totals)
-        return [f"The voters know {count(known)}: {count(lagging)} behind, {count(silent)} silent."]
+        return [f"The voters know {count(known)}: {count(behind)} behind, {count(silent)} silent."]
 
     def _oddities(self, versions: Mapping[str, int]) -> list[str]:
         words = []
