@@ -182,7 +182,7 @@ async def why_keys_move(client: Client, planned: Iterable[Edit]) -> str:
             return (
                 f"changing {edit.key} from {now} to {new} gives most of the ring's keys other "
                 f"owners, and {danger}. If you want that, first run `trex config put {edit.key} "
-                f"{new} --force`. Otherwise, keep the value {now}"
+                f"{new} --force`, or `trex ring set` for a data store. Otherwise, keep {now}"
             )
     return ""
 

@@ -47,7 +47,7 @@ def test_a_command_refuses_and_names_the_one_that_changes_the_tokens(fake, words
     join(fake, "web-1")
     ran = config(*words.split(), stdin=text.encode())
     assert (ran.code, stored(fake)) == (REFUSED, {KEY: "64"})
-    advised = re.search("`trex config (put .*)`", ran.err)[1]
+    advised = re.search("`trex config (put .*?)`", ran.err)[1]
     assert advised == f"put {KEY} 8 --force"
     if (words, text) in WITH_DRY_RUN:
         previewed = config(*words.split(), "--dry-run", stdin=text.encode())
