@@ -119,9 +119,9 @@ def test_bytes_are_a_table_without_a_value_and_any_other_is_the_beginning_of_key
         ("json", '{"a": null}', "'a' has no value"),
         ("json", '{"a": [{"b": 1, "b": 2}]}', "a name appears twice in a table of 'a'"),
         ("yaml", "kind: a\n---\nkind: b", "document 2 gives the key 'kind' a different value"),
-        ("yaml", "a: !Ref [b]", "line 1: the type !Ref"),
+        ("yaml", "a: !Ref [b]", "line 1: the type after `!` is not known"),
         ("yaml", "a: {<<: 1}", "<< must be followed by a table"),
-        ("yaml", "a: &x 1\nb: &x [*x]", "line 2: *x does not refer to an anchor"),
+        ("yaml", "a: &x 1\nb: &x [*x]", "line 2: the name after `*` does not refer to an"),
         ("yaml", LAUGHS, "aliases expand to too much"),
         ("toml", "a" + ".a" * 200 + " = 1", "too deeply"),
         ("toml", f"[{'k' * 1025}]\na = 1", "is too long"),
@@ -161,6 +161,13 @@ def test_what_cannot_be_meant_is_refused_by_name(format_, text, words):
         read(text, format_)
     assert str(refused.value).startswith("the file: ") and words in str(refused.value)
     assert "\n" not in str(refused.value)
+
+
+@pytest.mark.parametrize("first", "*!@%`")
+def test_an_error_shows_no_password_that_yaml_takes_for_its_syntax(first):
+    with pytest.raises(FileFaultError, match="line 1") as refused:
+        read(f"password: {first}secret", "yaml")
+    assert "secret" not in str(refused.value)
 
 
 @pytest.mark.parametrize(

@@ -73,7 +73,10 @@ class _Builder:
 
     def take(self, event: Any) -> None:  # noqa: ANN401 - the package has no types
         if getattr(event, "tag", None) not in _TAGS:
-            raise FileFaultError(f"the type {event.tag} is not known. Values are text")
+            # No error quotes a tag or an alias, which may be a password without quotes.
+            raise FileFaultError(
+                "the type after `!` is not known. Values are text, so put this one in quotes"
+            )
         match event:
             case yaml.MappingStartEvent() | yaml.SequenceStartEvent():
                 if len(self.open) > DEPTH_MAX:
@@ -111,8 +114,8 @@ class _Builder:
     def _repeated(self, anchor: str) -> tuple[object, int]:
         if anchor not in self._anchors:
             raise FileFaultError(
-                f"*{anchor} does not refer to an anchor that is fully defined before it. If it is "
-                "text, put it in quotes"
+                "the name after `*` does not refer to an anchor that is fully defined before it. "
+                "If it is text, put it in quotes"
             )
         self._expanded += self._anchors[anchor][1]
         if self._expanded > EXPANDED_CHARS_MAX:
