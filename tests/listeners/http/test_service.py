@@ -511,7 +511,7 @@ def test_what_is_wrong_with_its_address_or_files_is_an_error_at_once(tmp_path):
             (HttpOptions("unix:"), "HOST:PORT"),
             (HttpOptions(health="8270"), "--health 8270: expected HOST:PORT"),
             (HttpOptions(f"127.0.0.1:{taken.getsockname()[1]}"), "in use"),
-            (HttpOptions(f"unix:{tmp_path}/taken"), "in use"),
+            (HttpOptions(f"unix:{tmp_path}/taken"), "taken is a file, not a socket"),
             (HttpOptions(hosts=("*",)), "one host name or address"),
             (HttpOptions(hosts=("https://trex.example",)), "one host name or address"),
             (HttpOptions(origins=("*",)), "scheme and host"),
