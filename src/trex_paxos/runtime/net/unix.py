@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import stat
@@ -14,13 +15,10 @@ from trex_paxos.runtime.aio.disk_calls import ask_disk
 def private_socket(path: Path, waiting_max: int) -> tuple[socket.socket, int]:
     """Open a listening socket that only the owner can use. Returns the socket and the inode of the
     socket file. Replaces a stale socket file that no process listens on. ``waiting_max`` is the
-    backlog. Raises ``OSError``, also if a process listens there already."""
+    backlog. Raises ``OSError``, which says what is in the way if the path is taken."""
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with suppress(FileNotFoundError):
-            if stat.S_ISSOCK(path.lstat().st_mode) and not _is_served(path):
-                path.unlink()
+        _make_room(path)
         sock.bind(os.fspath(path))
         inode = make_private(path)  # before anybody can connect
         sock.listen(waiting_max)
@@ -30,16 +28,44 @@ def private_socket(path: Path, waiting_max: int) -> tuple[socket.socket, int]:
     return sock, inode
 
 
-def _is_served(path: Path) -> bool:
+def _make_room(path: Path) -> None:
+    try:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    except FileExistsError as error:
+        why = f"{error.filename} is not a directory. Remove it, or use another path"
+        raise FileExistsError(errno.EEXIST, why) from None
+    with suppress(FileNotFoundError):
+        mode = path.lstat().st_mode
+        if stat.S_ISDIR(mode):
+            why = (
+                f"{path} is a directory, not a socket. Remove it with rmdir, or use another path. "
+                "If a container mounts this path, mount its parent directory instead, because "
+                "Docker creates a missing path as a directory"
+            )
+            raise FileExistsError(errno.EEXIST, why)
+        if not stat.S_ISSOCK(mode):
+            kind = "a symbolic link" if stat.S_ISLNK(mode) else "a file"
+            why = f"{path} is {kind}, not a socket. Remove it, or use another path"
+            raise FileExistsError(errno.EEXIST, why)
+        if why := _why_in_use(path):
+            raise OSError(errno.EADDRINUSE, why)
+        path.unlink()
+
+
+def _why_in_use(path: Path) -> str:
+    """Why the socket ``path`` must stay; "" if no process listens on it."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
         client.settimeout(1)
         try:
             client.connect(os.fspath(path))
-        except ConnectionRefusedError:
-            return False
-        except OSError:
-            pass
-    return True
+        except ConnectionRefusedError, FileNotFoundError:
+            return ""
+        except OSError as error:
+            return (
+                f"{path} is a socket that may be in use ({error.strerror or error}). Remove it if "
+                "no process listens on it, or use another path"
+            )
+    return f"{path} is in use by a running process. Stop that process, or use another path"
 
 
 def make_private(path: Path) -> int:
