@@ -53,6 +53,7 @@ from trex_paxos.runtime.identity.cluster_file import credentials_folder, read_cl
 from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.output.logs import log_to_stderr
 from trex_paxos.runtime.processes.supervisor import reporter, say_ready, watch_owner
+from trex_paxos.runtime.system.open_files import raise_file_limit
 from trex_paxos.runtime.system.paths import exists
 from trex_paxos.voters.archive.answers import Archive
 from trex_paxos.voters.archive.ports import Ports
@@ -154,6 +155,7 @@ def main(arguments: list[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     log_to_stderr(LOG)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as the voter does: `systemctl kill -s HUP`
+    raise_file_limit()  # an embedded voter has not done that
     try:
         if options.setup:
             setup = decode_setup(options.setup)

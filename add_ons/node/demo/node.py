@@ -18,6 +18,7 @@ from anyio.streams.buffered import BufferedByteReceiveStream
 from trex_paxos.cli.demo.member import DEADLINE_S, end_on_signal
 from trex_paxos.node import Node, NotCurrent, Peer, TokenRanges, open_node
 from trex_paxos.node.core.stamps import TEXT_CHARS_MAX
+from trex_paxos.runtime.system.open_files import raise_file_limit
 
 HOST: Final = "127.0.0.1"
 BROKEN: Final = anyio.BrokenResourceError, anyio.IncompleteRead, anyio.DelimiterNotFound
@@ -87,6 +88,7 @@ def main() -> None:
     parser.add_argument("--lease-ms", required=True, type=int)
     parser.add_argument("--copy-s", required=True, type=float)
     given = parser.parse_args()
+    raise_file_limit()
     anyio.run(run, given.name, given.zone, given.credentials, given.lease_ms, given.copy_s)
 
 

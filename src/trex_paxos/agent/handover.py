@@ -19,6 +19,7 @@ import msgspec
 
 from trex_paxos.client.holding.agent_holder import HolderState
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.system.open_files import restore_file_limit
 
 VARIABLE: Final = "_TREX_AGENT_HANDOVER"
 HELD_VARIABLE: Final = "_TREX_AGENT_HELD"
@@ -118,4 +119,5 @@ def run_installed(handover: Handover) -> NoReturn:
             Handover(sockets=handover.sockets, whole=_inheritable_file(encoded))
         )
     environment = {**os.environ, VARIABLE: encoded.decode()}
+    restore_file_limit()
     os.execve(command[0], command, environment)  # noqa: S606 - our own program

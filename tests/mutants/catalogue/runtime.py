@@ -243,4 +243,20 @@ MUTANTS = (
         "",
         "runtime/test_own_task.py::test_a_cancelled_block_runs_nothing_that_follows_the_yield",
     ),
+    one(
+        "commands-inherit-the-file-limit",
+        "a user's command gets the original limit on open files",
+        "src/trex_paxos/runtime/processes/shell.py",
+        "ulimit -S -n {limit}; ",
+        "",
+        "runtime/test_open_files.py::test_a_command_gets_the_original_limit_and_is_otherwise_unchanged",
+    ),
+    one(
+        "reload-keeps-the-file-limit",
+        "also after a reload of the agent",
+        "src/trex_paxos/agent/handover.py",
+        "    restore_file_limit()\n",
+        "",
+        "agent/test_reload.py::test_the_agent_raises_its_limit_on_open_files_but_not_for_its_commands",
+    ),
 )

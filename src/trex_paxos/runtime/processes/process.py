@@ -46,6 +46,7 @@ from trex_paxos.runtime.output.log_priority import printed_as_error
 from trex_paxos.runtime.output.logs import log_event, log_uncaught
 from trex_paxos.runtime.processes.systemd import feed_watchdog, notify
 from trex_paxos.runtime.system.files import drop_output
+from trex_paxos.runtime.system.open_files import raise_file_limit
 from trex_paxos.version import VERSION
 
 REFUSED: Final = 1
@@ -244,6 +245,7 @@ def serve(
     without a signal.
     """
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    raise_file_limit()  # the service's child processes inherit it
     try:
         anyio.run(_serve, logger, fields, opened, backend_options=loop_options())
         return 0

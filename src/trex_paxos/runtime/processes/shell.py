@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import signal
 import subprocess
 from contextlib import suppress
@@ -10,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from trex_paxos.runtime.aio.disk_calls import ask_disk
+from trex_paxos.runtime.system.open_files import original_file_limit
 
 _OF_SYSTEMD: Final = frozenset({"NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"})
 """With these variables, a command would report to systemd as if it were this service."""
@@ -23,6 +25,8 @@ def start_shell(
     if folder is not None:  # `Popen` waits until the shell has entered the folder
         ask_disk(folder, folder.stat)
     inherited = {name: value for name, value in os.environ.items() if name not in _OF_SYSTEMD}
+    if (limit := original_file_limit()) is not None:  # `preexec_fn` is unsafe with threads
+        command = f"ulimit -S -n {limit}; exec /bin/sh -c {shlex.quote(command)}"
     # asyncio's own call, if cancelled during the start, would leave the shell's children alive.
     return subprocess.Popen(  # noqa: S602 - the user's own command
         command,
