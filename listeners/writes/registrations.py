@@ -204,6 +204,11 @@ class RegistrationRoutes:
         marks: Marks,
     ) -> Response:
         """Give ``found`` these ``fields`` and ``marks``, unless it has them, and answer."""
+        old, sender = marks_of(found) if found else None, self._holders.sender
+        # Only the member's agent knows when its machine is relisted, so a listener keeps the mark.
+        keeps_mark = marks.agent != sender.agent and old and old.unlisted
+        if sender.is_unlisted() or keeps_mark:
+            marks = as_unlisted(marks, old)
         if write := decisions.write_for(found, fields, marks, about.lease):
             compare = tuple(decisions.comparisons(about.id, found, about.lease))
             unmet = f"Member {about.id!r} or its lease has changed during the request"
@@ -239,7 +244,16 @@ def health_after(report: HealthReport, marks: Marks, now_ms: int) -> Health:
 
 def _has_stopped(marks: Marks) -> bool:
     """True after a `stopped` report. A member that is starting is stopped too, but has a cause."""
-    return marks.down == "stopped" and marks.cause is None
+    return marks.down == "stopped" and marks.cause is None and not marks.unlisted
+
+
+def as_unlisted(marks: Marks, old: Marks | None) -> Marks:
+    """What is written for ``marks``, in place of ``old``, while the member's machine is unlisted.
+    After a plain `stopped`, the packages would register on a new lease, which ends a drain."""
+    if _has_stopped(marks):
+        return marks
+    since_ms = old.since_ms if old and old.unlisted else _time_ms()
+    return replace(marks, down="stopped", error="", since_ms=since_ms, unlisted=True)
 
 
 def is_of_agent(member: Member, agent: str) -> bool:

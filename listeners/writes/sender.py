@@ -6,7 +6,7 @@ A write must be allowed both for the caller and for the listener's write credent
 from __future__ import annotations
 
 import itertools
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -80,10 +80,14 @@ class WrittenWatch(Watch):
 class WriteSender:
     """The writes of the service of ``listener``. The methods take the grant of the ``caller`` (None
     for a caller without a certificate), and raise :class:`RefusedError`. ``agent`` is the name of
-    the agent that serves them; "" in a listener."""
+    the agent that serves them; "" in a listener. ``is_unlisted`` is true while that agent's whole
+    machine is unlisted."""
 
-    def __init__(self, listener: Listener, agent: str = "") -> None:
+    def __init__(
+        self, listener: Listener, agent: str = "", is_unlisted: Callable[[], bool] = lambda: False
+    ) -> None:
         self.agent: Final = agent
+        self.is_unlisted: Final = is_unlisted
         self.driver: Driver | None = None
         self.request_s: float = REQUEST_S
         self.watch: Final = WrittenWatch(listener)

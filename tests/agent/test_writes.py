@@ -9,7 +9,7 @@ import sqlite3
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, closing, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from pathlib import Path
 
 import anyio
@@ -23,11 +23,16 @@ from tests.helpers.releases import VERSIONS, check_out
 from tests.helpers.waiting import SOON_S, until, until_async
 from tests.listeners.writes.answers import FORBIDDEN
 from tests.listeners.writes.languages import NODE, needs_node, open_site
-from tests.listeners.writes.served import PATIENT_S, Caller, issued
+from tests.listeners.writes.served import PATIENT_S, Caller, issued, serving
 from trex_paxos import open_listener
-from trex_paxos.agent import for_proxies, writes
+from trex_paxos.agent import control, for_proxies, writes
 from trex_paxos.agent.port import Port
+from trex_paxos.agent.registered import MachineMarker, Unlisting
+from trex_paxos.client.marked import LINGER_S
 from trex_paxos.core.access import Grant
+from trex_paxos.core.metadata.members.marks import UNLISTED
+from trex_paxos.core.metadata.members.restoring import MISSED_MS, is_missed
+from trex_paxos.listeners.writes.holders import Holders
 from trex_paxos.listeners.writes.orders import Receipt
 from trex_paxos.listeners.writes.receipts import KeyedRequest, Receipts
 from trex_paxos.runtime.http import server
@@ -98,10 +103,12 @@ async def sockets(cluster, tmp_path_factory):
             following = open_listener(config, cluster.credentials("listener"), name=name)
             listener = await stack.enter_async_context(following)
             await listener.wait_ready(PATIENT_S)
-            opening = writes.open_writes(listener, config, credentials, folder)
+            marker = MachineMarker()
+            opening = writes.open_writes(listener, config, credentials, folder, marker)
             routes = await stack.enter_async_context(opening)
             ports.append((Port(sock, AsyncExitStack(), [], is_insecure=False), routes))
             callers.append(Caller(folder / "s"))
+            callers[-1].marker = marker
         async with anyio.create_task_group() as servers:
             for port, routes in ports:
                 servers.start_soon(port.serve, routes, stopping)
@@ -204,27 +211,185 @@ async def test_the_agents_mark_leaves_room_for_a_failure_during_a_drain(sockets,
     assert (await here.put(f"health/web/full?lease={lease}", {"status": "failing"})).status == 200
 
 
+@asynccontextmanager
+async def unlisted(socket):
+    """The whole machine of ``socket`` is unlisted during the block."""
+    socket.marker.unlisting = unlisting = Unlisting()
+    socket.marker.changed.set()
+    try:
+        assert await unlisting.unconfirmed(anyio.current_time() + 20) == {}
+        yield
+    finally:
+        socket.marker.unlisting = None
+        socket.marker.changed.set()
+
+
+async def report(socket, name, lease, status="passing", **more):
+    """Why the member is not up after the report, which must succeed."""
+    answer = await socket.put(f"health/{name}?lease={lease}", {"status": status, **more})
+    assert answer.status == 200, answer.json
+    return answer.json["why"]
+
+
+async def serving_member(socket, name, **fields):
+    lease = await socket.grant()
+    assert (await socket.put(f"registrations/{name}?lease={lease}", fields)).status == 200
+    assert await report(socket, name, lease) is None
+    return lease
+
+
 @pytest.mark.anyio
-@pytest.mark.full
-async def test_large_writes_wait_for_each_other_but_holders_do_not(sockets, client):
+@pytest.mark.parametrize(
+    "fields", [{}, {"strict": True}, {"grace_ms": 600_000}], ids=["plain", "strict", "kept"]
+)
+async def test_an_unlisted_machines_member_serves_again_from_its_next_pass(sockets, client, fields):
+    here, name = sockets[0], f"web/unlisted-{''.join(fields)}"
+    lease = await serving_member(here, name, **fields)
+    await serving_member(sockets[1], f"{name}-there")
+    async with unlisted(here):
+        stopped = await client.member(name)
+        assert stopped.state == "down" and UNLISTED in stopped.attributes
+        assert (await client.member(f"{name}-there")).state == "up"
+        assert await report(here, name, lease) == "stopped"
+        assert await report(here, name, lease, "failing", error="full") == "stopped"
+        assert (await here.put(f"registrations/{name}?lease={lease}", fields)).status == 200
+        assert await client.member(name) == stopped, "none of these needs a write"
+    assert await report(here, name, lease, "failing", error="full") == "starting"
+    assert await report(here, name, lease) is None
+    assert UNLISTED not in (await client.member(name)).attributes
+
+
+@pytest.mark.anyio
+async def test_a_server_registers_and_stops_while_its_machine_is_unlisted(sockets):
+    here, lease = sockets[0], await sockets[0].grant()
+    before = await serving_member(here, "web/early")
+    await report(here, "web/early", before, "stopped")
+    async with unlisted(here):
+        assert (await here.put(f"registrations/web/late?lease={lease}")).json["why"] == "stopped"
+        assert await report(here, "web/late", lease) == "stopped"
+        await report(here, "web/late", lease, "stopped")
+    for name, own in (("early", before), ("late", lease)):
+        overtaken = await here.put(f"health/web/{name}?lease={own}", {"status": "passing"})
+        assert overtaken.error == (409, "not_held")
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("more", [{"strict": True}, {"grace_ms": 600_000}], ids=["strict", "kept"])
+async def test_an_unlisting_keeps_a_drain_and_needs_no_users_attribute(sockets, client, more):
+    here, name = sockets[0], f"web/drained-{''.join(more)}"
+    attributes = dict.fromkeys(map(str, range(56)), "")
+    lease = await serving_member(here, name, attributes=attributes, **more)
+    await client.update(name, state="draining")
+    await report(here, name, lease, "failing", error="full")
+    async with unlisted(here):
+        assert await report(here, name, lease) == "drained"
+        await client.update(name, state="up")
+        assert await report(here, name, lease) == "stopped"
+        await client.update(name, state="draining")
+    assert await report(here, name, lease) == "drained"
+
+
+@pytest.mark.anyio
+async def test_an_unlisting_stops_a_silent_member_which_could_get_requests(sockets, client):
     here = sockets[0]
-    _, slow = await here.connect()
-    head = "POST /v1/txn HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n"
-    with closing(slow):
-        slow.write(f"{head.format(writes.IN_FLIGHT_BYTES)}\r\n".encode())
-
-        async def is_refused():
-            return (await here.put("config/web/probe?wait=20ms", b"1")).error == BUSY
-
-        while not await is_refused():  # until the agent has read the slow request's head
+    lease = await serving_member(here, "web/silent", grace_ms=MISSED_MS)
+    await here.delete(f"leases/{lease}")
+    with anyio.fail_after(SOON_S):
+        while (await client.member("web/silent")).state == "up":
             pass
-        queued = asyncio.create_task(here.put("config/web/queued", b"1"))
+    async with unlisted(here):
+        member = await client.member("web/silent")
+    assert member.attributes["trex.down"] == "stopped" and not is_missed(member)
+
+
+@pytest.mark.anyio
+async def test_a_report_that_is_on_its_way_cannot_undo_an_unlisting(sockets, client, monkeypatch):
+    here, write = sockets[0], Holders.write
+    lease = await serving_member(here, "web/racing")
+    async with unlisted(here):
+        pass
+    is_decided, may_send = anyio.Event(), anyio.Event()
+
+    async def late(*arguments):
+        is_decided.set()
+        await may_send.wait()
+        await write(*arguments)
+
+    monkeypatch.setattr(Holders, "write", late)
+    passing = here.put(f"health/web/racing?lease={lease}", {"status": "passing"})
+    passing = asyncio.create_task(passing)
+    await is_decided.wait()
+    async with unlisted(here):
+        may_send.set()
+        assert (await passing).error == BUSY
+        assert (await client.member("web/racing")).state == "down"
+
+
+@pytest.mark.anyio
+async def test_a_report_at_a_listener_does_not_relist(sockets, cluster, tmp_path):
+    here = sockets[0]
+    lease = await serving_member(here, "web/astray", grace_ms=600_000)
+    async with serving(cluster, tmp_path) as listener, unlisted(here):
+        assert await report(listener, "web/astray", lease) == "stopped"
+        await here.delete(f"leases/{lease}")
+        await serving_member(listener, "web/astray")  # another process may take the id
+
+
+CHUNKED = "Transfer-Encoding: chunked"
+
+
+def upload(framing, body, path="POST /v1/txn"):
+    """The bytes of a request, up to the end of ``body``."""
+    chunk = b"%x\r\n%b\r\n" % (len(body), body) if framing == CHUNKED else body
+    return f"{path} HTTP/1.1\r\nHost: localhost\r\n{framing}\r\n\r\n".encode() + chunk
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(
+    "framing", [CHUNKED, f"Content-Length: {writes.IN_FLIGHT_BYTES}"], ids=["chunked", "length"]
+)
+async def test_only_large_writes_wait_for_a_stalled_upload(sockets, client, framing):
+    here, large = sockets[0], b" " * (writes.SMALL_BYTES + 1)
+    (_, slow), (answer, chunked) = await here.connect(), await here.connect()
+    with closing(slow), closing(chunked), anyio.fail_after(20):
+        slow.write(upload(framing, large))
+        while (await here.put("config/web/probe?wait=20ms", large)).error != BUSY:
+            pass  # until the agent has read the start of the upload
+        queued = asyncio.create_task(here.put("config/web/queued", large))
+        assert (await here.put("config/web/small", large[1:])).status == 200
+        assert (await here.delete("config/web/small")).status == 200
+        chunked.write(upload(CHUNKED, b"1", "PUT /v1/config/web/chunked?wait=1m") + b"0\r\n\r\n")
+        assert b" 200 " in await answer.readline()
         lease = await here.grant()
         assert (await here.put(f"locks/web/busy?lease={lease}")).status == 200
         assert (await here.delete(f"leases/{lease}")).status == 200
         assert not queued.done()
     assert (await queued).status == 200
-    assert (await client.get("web/queued")).value == "1"
+    assert (await client.get("web/queued")).value == large.decode()
+    assert (await client.get("web/chunked")).value == "1"
+
+
+@pytest.mark.anyio
+async def test_no_write_waits_for_a_short_upload_or_at_a_listener(sockets, cluster, tmp_path):
+    large = b" " * (writes.SMALL_BYTES + 1)
+    async with serving(cluster, tmp_path) as listener:
+        for port, sent in ((sockets[0], b"{"), (listener, large)):
+            answer, slow = await port.connect()
+            with closing(slow), anyio.fail_after(20):
+                head = f"Expect: 100-continue\r\n{CHUNKED}"
+                slow.write(upload(head, b""))
+                assert b" 100 " in await answer.readline(), "it is reading the body"
+                slow.write(b"%x\r\n%b\r\n" % (len(sent), sent))
+                assert (await port.put("config/web/beside", large)).status == 200
+
+
+@pytest.mark.anyio
+async def test_a_body_that_never_ends_is_rejected(sockets, monkeypatch):
+    monkeypatch.setattr(writes, "BODY_S", 0.01)
+    answer, slow = await sockets[0].connect()
+    with closing(slow):
+        slow.write(upload(CHUNKED, b"{"))
+        assert b" 408 " in await answer.readline()
 
 
 @pytest.mark.anyio
@@ -391,6 +556,55 @@ def test_holders_waiters_and_idempotency_keys_survive_a_reload_and_a_crash(
         assert run(caller.put("config/web/a", b"1", idempotency_key="once")).json == written
     assert run(caller.delete(f"leases/{first}")).status == 200
     assert run(caller.put(f"locks/web/job?lease={second}&block=true")).json["token"] > token
+
+
+@pytest.mark.full
+def test_unlisting_the_machine_survives_a_reload_a_crash_and_an_outage(
+    machine, run_dir, trex_cluster, trex_client
+):
+    caller, run = Caller(run_dir.with_name("s")), asyncio.run
+    machine.member("own", id="web/own")
+    machine.write("api", f'http_write = "unix:{caller.address}"')
+    start(machine)
+    machine.wait(own="up")
+    lease = run(serving_member(caller, "web/1"))
+
+    def restart():
+        machine.process.kill()
+        machine.process.wait()
+        machine.start("--credentials", machine.folder / "web")
+
+    def problems():
+        return Ran("agent", "status", "--fail-on-warning").err
+
+    assert "\nregistered: web/1 is up\n" in machine.do("status", "--fail-on-warning").out
+    machine.do("unlist", "--fail-on-warning", "own")
+    assert trex_client.member("web/1").state == "up", "a name means only that table"
+    machine.do("unlist", "--fail-on-warning")
+    assert trex_client.member("web/1").state == "down"
+    assert control.ask(run_dir, "unlist", None, SOON_S)["linger_s"] == LINGER_S
+    row = {"id": "web/1", "state": "stopped", "unlisted": True, "error": ""}
+    assert machine.status()["registered"] == [row] and not problems()
+    machine.files.joinpath("own.toml").unlink()
+    for interrupt in (lambda: machine.do("reload"), restart):
+        interrupt()
+        machine.until(lambda: control.ask(run_dir, "unlist", None, SOON_S)["unconfirmed"] == [])
+        assert run(report(caller, "web/1", lease)) == "stopped"
+    machine.do("relist")
+    assert "registered member web/1" in problems()
+    assert run(report(caller, "web/1", lease)) is None
+
+    trex_cluster.stop(1)
+    ran = Ran("agent", "unlist", "--fail-on-warning")
+    assert ran.code == 1 and "web/1 may still get requests" in ran.err
+    restart()
+    ran = Ran("agent", "unlist", "--fail-on-warning")
+    assert ran.code == 1 and "any server that has registered at the socket may" in ran.err
+    trex_cluster.start(1)
+    machine.until(lambda: machine.status()["registered"] == [row])  # without any report
+    machine.do("relist")
+    run(report(caller, "web/1", lease, "stopped"))
+    assert not problems(), "a server may stop on purpose"
 
 
 @pytest.mark.full

@@ -65,11 +65,14 @@ class Agent:
         until(lambda: self._tell("status").returncode == 0, explain=self.child.log.read_text)
 
     def reload(self) -> None:
-        ran = self._tell("reload")
+        self.do("reload")
+
+    def do(self, *words: str) -> None:
+        ran = self._tell(*words)
         assert ran.returncode == 0, ran.stderr
 
-    def _tell(self, command: str):
-        return trex("agent", command, env=self._site.cluster.environment | self._variables)
+    def _tell(self, *words: str):
+        return trex("agent", *words, env=self._site.cluster.environment | self._variables)
 
 
 def start_proxy(site: Site, kind: str, port: int, sockets: list[Path] | None = None) -> str:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
 from pathlib import Path
 from uuid import uuid4
 
@@ -11,9 +13,10 @@ from tests.agent.machine import request
 from tests.helpers.waiting import SOON_S, until
 from tests.listeners.web import listening
 from tests.listeners.writes.languages import LISTENERS, open_site
+from tests.listeners.writes.served import Caller
 from tests.sdk.drivers import HOUR_MS
 from tests.sdk.scripted import RESET, Reply, scripted
-from tests.sdk.servers import start_proxy
+from tests.sdk.servers import Agent, start_proxy
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.members.conditions import condition_of
 
@@ -82,6 +85,45 @@ def test_a_strict_member_is_picked_only_while_it_passes(trex, site, agent):
     registered.tell("abort")
     registered.expect("done")
     until(lambda: client.member(member) is None)
+
+
+def test_members_keep_their_leases_and_drains_while_their_machine_is_unlisted(trex):
+    """The voters of the last release do not know the mark."""
+    with open_site(1, has_old_voters=True) as site:
+        client, agent = site.client, Agent(site, "agent")
+        caller = Caller(Path(agent.address.removeprefix("unix:")))
+        members = {"web/strict": {"strict": True}, "web/drained": {}}
+        trex.open(agent.address)
+        for member, fields in members.items():
+            trex.start("register", member, body=fields, intervalMs=20, lingerMs=0, ttlMs=30_000)
+
+        def whys():
+            found = {each.id: condition_of(each).why for each in client.members()}
+            return [found.get(member, "gone") for member in members]
+
+        def wait_for_reports():
+            """A report renews its lease, which moves the lease's end."""
+            ends_s = {lease: end_of(lease) for lease in leases}
+            until(lambda: all(end_of(lease) > end_s + 1 for lease, end_s in ends_s.items()))
+
+        def end_of(lease):
+            left_ms = asyncio.run(caller.get(f"leases/{lease}")).json["remaining_ms"]
+            return time.monotonic() + left_ms / 1000
+
+        until(lambda: whys() == [None, None])
+        client.update("web/drained", state="draining")
+        leases = [client.member(member).lease for member in members]
+        agent.do("unlist", "--fail-on-warning")
+        assert whys() == ["stopped", "drained"]
+        agent.reload()
+        assert agent.child.terminate(SOON_S) == 0
+        agent.start()
+        agent.wait()
+        wait_for_reports()
+        assert whys() == ["stopped", "drained"]
+        agent.do("relist")
+        until(lambda: whys() == [None, "drained"])
+        assert [client.member(member).lease for member in members] == leases
 
 
 def test_a_lock_is_kept_past_a_silent_and_a_killed_listener_but_not_past_the_voters(trex):

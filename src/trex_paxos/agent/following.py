@@ -25,6 +25,7 @@ import msgspec
 from trex_paxos.agent.control import Answer, read_marker
 from trex_paxos.agent.failed_start import ListenerAlarm
 from trex_paxos.agent.parts import FindCluster, Part
+from trex_paxos.agent.registered import MachineMarker, Unlisting, registered_at, row_of
 from trex_paxos.agent.render.options import ThenTrial
 from trex_paxos.agent.settings import Settings
 from trex_paxos.agent.trial import FileResults
@@ -138,7 +139,9 @@ class ListenerThread:
         self._is_refused = is_refused
         self._problems = Problems(self._undone, folder)
         self._folder = folder
-        self._is_unlisted = read_marker(folder, None) is not None
+        self._marker = MachineMarker()
+        if read_marker(folder, None) is not None:
+            self._marker.unlisting = Unlisting()
         self._part = Part("listener")
         self._alarm = ListenerAlarm(settings.name, self._is_silence_a_fault)
         self._store: AgentStore | None = None
@@ -161,15 +164,39 @@ class ListenerThread:
             await self._has_ended.wait()
 
     async def apply_marker(self) -> None:
-        """Tell the voters whether the whole machine is unlisted, so that its silence is no alarm.
-        The report has left when this returns, since the machine may be powered off next."""
-        was_unlisted, folder = self._is_unlisted, self._folder
+        """Tell the socket whether the whole machine is unlisted. Also tell the voters, so that its
+        silence is no alarm. That report has left when this returns, since the machine may be
+        powered off next."""
+        is_unlisted, folder = self._is_unlisted, self._folder
         with suppress(StalledError):
-            self._is_unlisted = ask_disk(folder, partial(read_marker, folder, None)) is not None
-        if self._is_unlisted != was_unlisted and (listener := self._listener):
+            is_unlisted = ask_disk(folder, partial(read_marker, folder, None)) is not None
+        if is_unlisted == self._is_unlisted:
+            return
+        self._marker.unlisting = Unlisting() if is_unlisted else None
+        if listener := self._listener:
             with anyio.move_on_after(REPORT_S), suppress(RuntimeError):  # the thread has ended
+                self._loop.call_soon_threadsafe(self._marker.changed.set)
                 sent = asyncio.run_coroutine_threadsafe(self._report_files(listener), self._loop)
                 await asyncio.shield(asyncio.wrap_future(sent))
+
+    @property
+    def _is_unlisted(self) -> bool:
+        return self._marker.unlisting is not None
+
+    async def confirm_unlisting(self, until_s: float) -> dict[str, str]:
+        """See :meth:`Unlisting.unconfirmed`."""
+        if not self._settings.http_write:
+            return {}
+        # There is none after a concurrent `relist`, or if the marker's disk has stalled.
+        return await (self._marker.unlisting or Unlisting()).unconfirmed(until_s)
+
+    async def registered(self) -> list[Answer]:
+        """A row for each member that is registered at the socket."""
+        if not self._settings.http_write:
+            return []
+        # In a thread, because many members must not delay a lease's renewal.
+        members = await call_in_thread(partial(registered_at, self.state(), self._settings.name))
+        return [row_of(each, is_unlisted=self._is_unlisted) for each in members]
 
     async def _report_files(self, listener: Listener) -> None:
         from trex_paxos.listeners.listener import internals_of
@@ -418,7 +445,8 @@ class ListenerThread:
             if port := self._ports.get(settings.http_write):
                 from trex_paxos.agent.writes import open_writes
 
-                async with open_writes(listener, cluster, credentials, self._folder) as writes:
+                opening = open_writes(listener, cluster, credentials, self._folder, self._marker)
+                async with opening as writes:
                     await port.serve(writes, stopping)
             await stopping.wait()
 

@@ -33,9 +33,11 @@ from trex_paxos.agent.ignored import check_no_table_is_ignored, ignored_files
 from trex_paxos.agent.members import CONFIRM_S, Members
 from trex_paxos.agent.parts import LOG, FindCluster
 from trex_paxos.agent.reading import read_settings
+from trex_paxos.agent.registered import NOT_KNOWN
 from trex_paxos.agent.render.options import ThenTrial
 from trex_paxos.agent.settings import Settings
 from trex_paxos.agent.trial import ADVICE, NO_TABLES, FileResults, try_settings
+from trex_paxos.client.marked import LINGER_S
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
@@ -46,6 +48,7 @@ from trex_paxos.runtime.identity.credentials import Credentials
 from trex_paxos.runtime.net.acceptor import Acceptor
 from trex_paxos.runtime.output.logs import flush_log, log_event, log_to_stderr, queue_log
 from trex_paxos.runtime.processes.systemd import feed_watchdog, notify
+from trex_paxos.runtime.system.open_files import raise_file_limit
 from trex_paxos.version import VERSION
 
 SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
@@ -53,6 +56,7 @@ SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 
 def run_agent(file: Path, folder: Path, find: FindCluster) -> None:
     """Run the agent of ``file`` until SIGTERM. ``folder`` is for its markers and its socket."""
+    raise_file_limit()
     queue_log()
     handover = take_handover()
     with ExitStack() as stack:
@@ -114,9 +118,9 @@ def _listen(
             sockets[address], _ = stack.enter_context(listening(key, address))
     for descriptor in inherited.values():
         os.close(descriptor)
-    if settings.http_write:
-        with suppress(FileNotFoundError):  # an inherited socket may have lost its file
-            _open_to_group(Path(settings.http_write.removeprefix("unix:")))
+    path = Path(settings.http_write.removeprefix("unix:"))
+    if settings.http_write and path.is_socket():  # an inherited socket may have lost its file
+        _open_to_group(path)
     return sockets
 
 
@@ -209,8 +213,7 @@ class Agent:
         await self._listener.apply_marker()
         match request["verb"]:
             case "unlist":
-                confirmed = await self._members.confirm_unlisting(name)
-                return confirmed | {"failing_open": await self._rings_opened(name, before)}
+                return await self._confirm_unlisting(name, before)
             case "reload":
                 if await call_in_thread(partial(self._has_reloaded, request.get("after_file"))):
                     return {"is_current": True}
@@ -227,6 +230,8 @@ class Agent:
                     "ring": self._listener.ring(),
                     "old_stores": self._listener.old_stores(),
                     "members": self._members.status(),
+                    # Apart, or a reload would wait for them, and report their ends as removals.
+                    "registered": await self._listener.registered(),
                     "files": self._listener.files(),
                     "refused_reload": self._refusal,
                     "tries_files": True,
@@ -237,11 +242,24 @@ class Agent:
                     "command. Run `trex agent reload` first"
                 )
 
-    async def _rings_opened(self, name: str | None, before: MetadataState) -> list[str]:
-        """The rings that fail open since the member ``name``, or each member, was unlisted."""
-        await self._listener.catch_up()  # so that of two unlistings at once, one notices
-        members = self._settings.members
+    async def _confirm_unlisting(self, name: str | None, before: MetadataState) -> Answer:
+        """Wait until the voters know that the member ``name``, or each member, is stopped."""
+        until_s, members = anyio.current_time() + CONFIRM_S, self._settings.members
+        answer = await self._members.confirm_unlisting(name)
         ids = {members[each].options.join.id for each in ([name] if name else members)}
+        if name is None:
+            left = await self._listener.confirm_unlisting(until_s)
+            registered = {each["id"] for each in await self._listener.registered()}
+            answer["unconfirmed"] += sorted({*left, *(registered if NOT_KNOWN in left else ())})
+            answer["refusals"] |= left
+            if registered or left:  # the agent is not told how long their servers linger
+                answer["linger_s"] = max(answer["linger_s"], LINGER_S)
+            ids |= registered
+        return answer | {"failing_open": await self._rings_opened(ids, before)}
+
+    async def _rings_opened(self, ids: set[str], before: MetadataState) -> list[str]:
+        """The rings that fail open since the members ``ids`` were unlisted."""
+        await self._listener.catch_up()  # so that of two unlistings at once, one notices
         # In a thread, because a large ring must not delay a lease's renewal.
         return await call_in_thread(partial(rings_opened, before, self._listener.state(), ids))
 

@@ -38,6 +38,10 @@ def problems_in(status: Answer) -> Iterator[str]:
     if status["ring"]["error"]:
         yield "the ring"
     yield from (f"member {each['name']}" for each in status["members"] if has_problem(each))
+    for each in status.get("registered", ()):
+        has_left = each["state"] == "stopped" and not each["error"]  # its server has said so
+        if has_problem(each) and not has_left:
+            yield f"registered member {each['id']}"
     yield from (f"file {each['name']}" for each in status["files"] if each["error"])
     if status.get("refused_reload"):
         yield "the last reload"

@@ -6,40 +6,61 @@ thread with their own connection to the voters, so the agent's own renewals neve
 
 A fleet often shares one certificate, which allows changes to the members of all machines. So this
 module adds the rule that a caller changes only the members that are registered at this socket.
+It also stops those members when the whole machine is unlisted.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final, override
 
 import anyio
+import msgspec
 from msgspec.structs import replace
 from starlette.requests import Request
 from starlette.responses import Response
+from starlette.types import Message
 
+from trex_paxos.agent.registered import MachineMarker, Unlisting, registered_at
+from trex_paxos.client.holding.decisions import holder_of, marks_to_keep
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.metadata.commands import LeaseRevoke, what_changes
-from trex_paxos.core.metadata.members.marks import LEASE
+from trex_paxos.core.metadata.commands import (
+    LeaseRevoke,
+    Member,
+    MemberCompare,
+    MemberUpdate,
+    Txn,
+    what_changes,
+)
+from trex_paxos.core.metadata.members.marks import LEASE, with_marks
+from trex_paxos.core.metadata.members.restoring import not_missed
+from trex_paxos.core.pacing import Doubling
 from trex_paxos.listeners.http.app import Writes
 from trex_paxos.listeners.http.parameters import Level
+from trex_paxos.listeners.http.queries import BODY_S
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.writes import receipts
 from trex_paxos.listeners.writes.holders import busy
 from trex_paxos.listeners.writes.once import OnceOnly
 from trex_paxos.listeners.writes.orders import Order, Receipt
-from trex_paxos.listeners.writes.parameters import AnyWrite
-from trex_paxos.listeners.writes.registrations import is_of_agent
+from trex_paxos.listeners.writes.parameters import REQUEST_S, AnyWrite
+from trex_paxos.listeners.writes.registrations import as_unlisted, is_of_agent
 from trex_paxos.listeners.writes.routes import WriteRoute, WriteService, writing
 from trex_paxos.listeners.writes.sender import WriteSender, encoded
-from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.runtime.http.errors import Failure, RefusedError
 
 ROOM: Final = receipts.Room(kept_s_min=60.0, bytes_max=48 << 20, file_bytes_max=52 << 20)
 """The run directory is usually in memory. With SQLite's journal, the file stays below 64 MiB."""
 IN_FLIGHT_BYTES: Final = 2 << 20
-"""The size of all writes of keys in progress. The callers' renewals share their connection."""
+"""The size of all large writes in progress. The callers' renewals share their connection."""
+SMALL_BYTES: Final = 8 << 10
+"""Smaller writes never queue, because a large write keeps its bytes while its upload stalls. The
+limit on concurrent requests allows them another 2 MiB."""
+RETRY_S: Final = (0.05, 2.0)
+"""The first and the longest pause between two attempts at an unlisting."""
 
 
 class Budget:
@@ -74,6 +95,23 @@ class Budget:
             raise busy("Nothing was done, because too many writes are waiting at this agent")
 
 
+async def _peek(request: Request) -> tuple[Request, bool]:
+    """A replacement for ``request``, and whether its body is small. Only reading can tell that of a
+    chunked body. Raises :class:`RefusedError` (408) if the body is late."""
+    read: deque[Message] = deque()
+    size = 0
+
+    async def receive() -> Message:
+        return read.popleft() if read else await request.receive()
+
+    with anyio.move_on_after(BODY_S):
+        while size <= SMALL_BYTES and (not read or read[-1].get("more_body")):
+            read.append(await request.receive())
+            size += len(read[-1].get("body", b""))
+        return Request(request.scope, receive), size <= SMALL_BYTES
+    raise RefusedError(408, "too_slow", f"the body did not arrive within {BODY_S:g} s")
+
+
 class AgentWrites(WriteService):
     """A listener's writes, limited by their bytes, and without changes to members."""
 
@@ -83,7 +121,8 @@ class AgentWrites(WriteService):
 
     @override
     async def _write(self, route: WriteRoute, request: Request, about: AnyWrite) -> Response:
-        if route.path.startswith("/v1/leases"):  # holders must not queue behind values
+        request, is_small = await _peek(request)
+        if is_small:
             return await super()._write(route, request, about)
         is_chunked = "transfer-encoding" in request.headers
         size = route.bytes_max if is_chunked else int(request.headers.get("content-length", 0))
@@ -124,11 +163,86 @@ class AgentWrites(WriteService):
                 raise RefusedError(403, "forbidden", why)
 
 
-def open_writes(
-    listener: Listener, cluster: ClusterConfig, credentials: Path, folder: Path
-) -> AbstractAsyncContextManager[Writes]:
+async def _keep_unlisting(sender: WriteSender, marker: MachineMarker) -> None:
+    """Stop the socket's members whenever the machine is unlisted. The routes keep them stopped, but
+    a server's next report may be a third of its lease away."""
+    pause = Doubling(*RETRY_S)
+    while True:
+        marker.changed.clear()
+        unlisting = marker.unlisting
+        if unlisting is None or unlisting.done.done():
+            await marker.changed.wait()
+            pause.reset()
+            continue
+        with suppress(RefusedError):  # the listener has not caught up
+            await sender.watch.reach(Level(), anyio.current_time() + REQUEST_S)
+            if unlisting is marker.unlisting:
+                await _stop_members(sender, unlisting)
+        await anyio.sleep(pause.take() if unlisting.left else 0)
+
+
+async def _stop_members(sender: WriteSender, unlisting: Unlisting) -> None:
+    """Make one attempt. The listener's state is enough to find the members, because a member serves
+    only after a report, which needs it in that state."""
+    members = registered_at(sender.watch.listener.state, sender.agent)
+    unlisting.left = {
+        each.id: unlisting.left.get(each.id, "")
+        for each in members
+        if each.id not in unlisting.stopped
+    }
+
+    async def stop(member: Member) -> None:
+        if (why := await _why_not_stopped(sender, member)) is None:
+            unlisting.stopped.add(member.id)
+            del unlisting.left[member.id]
+        else:
+            unlisting.left[member.id] = why
+
+    async with anyio.create_task_group() as tasks:
+        for member in members:
+            if member.id in unlisting.left:
+                tasks.start_soon(stop, member)
+    if not unlisting.left:
+        unlisting.done.set_result(None)
+
+
+async def _why_not_stopped(sender: WriteSender, member: Member) -> str | None:
+    """Stop ``member``. Returns None if the voters have confirmed that, and otherwise the reason for
+    their rejection, or "" if there was none."""
+    old = marks_to_keep(member, None, holder_of(member), serves=False)
+    marks = as_unlisted(old, old)
+    if not marks.unlisted:  # its server has stopped it
+        return None
+    # Even a write that changes no mark defeats a passing report that is still on its way.
+    attributes = with_marks(member.attributes, not_missed(marks))
+    write = MemberUpdate(member.id, state=marks.state, attributes=attributes)
+    txn = Txn((MemberCompare(member.id, slot=member.updated_slot),), (write,))
+    try:
+        receipt = await sender.send(Order(txn, unmet="changed"), None, REQUEST_S, has_key=False)
+    except RefusedError as error:
+        return str(error) if error.status == 403 else ""
+    await sender.watch.include(receipt.slot)
+    if receipt.status == 200:
+        return None
+    return "" if receipt.status == 412 else msgspec.json.decode(receipt.body, type=Failure).message
+
+
+@asynccontextmanager
+async def open_writes(
+    listener: Listener,
+    cluster: ClusterConfig,
+    credentials: Path,
+    folder: Path,
+    marker: MachineMarker,
+) -> AsyncIterator[Writes]:
     """The socket's routes, valid during the block. Idempotency-Keys are kept in the agent's run
     directory ``folder``, which lasts until a reboot, and so as long as any caller."""
-    sender = WriteSender(listener, agent=listener.name)
+    sender = WriteSender(listener, listener.name, lambda: marker.unlisting is not None)
     service = AgentWrites(sender, OnceOnly(folder / receipts.FILE, ROOM), cluster.cluster_id)
-    return writing(sender, service, cluster, credentials)
+    async with (
+        writing(sender, service, cluster, credentials) as writes,
+        anyio.create_task_group() as tasks,
+    ):
+        tasks.start_soon(_keep_unlisting, sender, marker)
+        yield writes
+        tasks.cancel_scope.cancel()

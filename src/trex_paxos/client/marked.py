@@ -18,6 +18,7 @@ from trex_paxos.core.metadata.members.marks import (
     AGENT,
     NAMES,
     STRICT,
+    UNLISTED,
     marks_of,
     own_attributes,
     unless_undone,
@@ -31,8 +32,9 @@ CHECK_INTERVAL_S: Final = 1.0
 CHECK_TIMEOUT_S: Final = 1.25
 CHECK_FAILURES: Final = 3
 """With these three defaults, a hung program is down within 5 seconds."""
-OWN_ATTRIBUTES_MAX: Final = ATTRIBUTES_MAX - len(NAMES - {STRICT, AGENT})
-"""A strict member has no grace period, so its mark takes the place of ``trex.lease``."""
+OWN_ATTRIBUTES_MAX: Final = ATTRIBUTES_MAX - len(NAMES - {STRICT, AGENT, UNLISTED})
+"""A strict member has no grace period, so its mark takes the place of ``trex.lease``. An unlisted
+member has no error, so its mark takes the place of ``trex.error``."""
 
 
 def check_room(attributes: Mapping[str, str], agent: str = "") -> None:

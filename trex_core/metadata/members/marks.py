@@ -27,7 +27,10 @@ SET_STATE: Final = "trex.set_state"
 SET_AT: Final = "trex.set_at_ms"
 STRICT: Final = "trex.strict"
 AGENT: Final = "trex.agent"
-NAMES: Final = frozenset({GRACE, LEASE, DOWN, SINCE, ERROR, SET_STATE, SET_AT, STRICT, AGENT})
+UNLISTED: Final = "trex.unlisted"
+NAMES: Final = frozenset(
+    {GRACE, LEASE, DOWN, SINCE, ERROR, SET_STATE, SET_AT, STRICT, AGENT, UNLISTED}
+)
 
 _WHYS: Final[Mapping[str, Why]] = {why: why for why in get_args(Why)}
 _SET_STATES: Final = ("joining", "draining", "down")
@@ -70,6 +73,8 @@ class Marks(msgspec.Struct, frozen=True, kw_only=True):
     """True for a strict member. In 0.15.0, only a registration over HTTP writes this mark."""
     agent: str = ""
     """The name of the agent at whose socket the member is registered; "" if there is none."""
+    unlisted: bool = False
+    """True if that agent has stopped the member, while the member's own process still reports."""
 
     @property
     def state(self) -> str:
@@ -104,6 +109,7 @@ def marks_of(member: Member) -> Marks | None:
         set_at_ms=_number(attributes.get(SET_AT, "")),
         strict=STRICT in attributes,
         agent=attributes.get(AGENT, ""),
+        unlisted=UNLISTED in attributes,
     )
 
 
@@ -136,6 +142,7 @@ def with_marks(attributes: Mapping[str, str], marks: Marks) -> dict[str, str]:
         SET_AT: marks.set_at_ms,
         STRICT: int(marks.strict),
         AGENT: marks.agent,
+        UNLISTED: int(marks.unlisted),
     }
     written = {name: str(value) for name, value in optional.items() if value}
     return own_attributes(attributes) | {GRACE: str(marks.grace_ms)} | written

@@ -271,9 +271,10 @@ def unlist(
 ) -> None:
     """Take the member NAME, or all members, out of service, and wait for traffic to move away.
 
-    The member is marked as stopped until `trex agent relist` or a reboot. If the agent or the
-    voters are unreachable, the change takes effect when they return. When run from a server's
-    systemd unit, the command reports a crash or a failed start as a failure.
+    The member is marked as stopped until `trex agent relist` or a reboot. Without NAME, that
+    includes the servers that register at the agent's socket. If the agent or the voters are
+    unreachable, the change takes effect when they return. When run from a server's systemd unit,
+    the command reports a crash or a failed start as a failure.
 
     If the voters reject the change, the command exits with 1.
     """
@@ -370,12 +371,13 @@ def _print_status(answer: Answer) -> None:
         age = f"slot {ring['slot']}, {ring['age_s']:.1f} s old"
     _print(f"ring: {age}", error=ring["error"])
     for each in answer["members"]:
-        state = f"{each['state']} (unlisted)" if each["unlisted"] else each["state"]
-        line = f"member {each['name']}: {each['id']} is {state}"
+        line = f"member {each['name']}: {_state_of(each)}"
         output = each["output"]
         if not each["error"] and len(output) > OUTPUT_CHARS:
             output = f"{output[:OUTPUT_CHARS]}..."
         _print(line, error=each["error"], output=output, flaky=each.get("flaky"))
+    for each in answer.get("registered", ()):
+        _print(f"registered: {_state_of(each)}", error=each["error"])
     for each in answer["files"]:
         pending = PENDING if each.get("pending") and not each["error"] else ""
         _print(f"file {each['name']}: {each['to']}", error=each["error"], pending=pending)
@@ -387,6 +389,10 @@ def _print_status(answer: Answer) -> None:
         _print(f"store: {file} is another cluster's store. It stays until you delete it")
     if refusal := answer.get("refused_reload"):
         _print("reload: refused, so the agent still uses its old settings", error=refusal)
+
+
+def _state_of(member: Answer) -> str:
+    return f"{member['id']} is {member['state']}{' (unlisted)' if member['unlisted'] else ''}"
 
 
 def _print_dns(addresses: Iterable[str], domains: Iterable[str]) -> None:

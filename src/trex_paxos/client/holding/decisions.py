@@ -117,6 +117,7 @@ def marks_to_keep(found: Member, remembered: Marks | None, lease: int, *, serves
 
 def with_health(marks: Marks, health: Health, time_ms: int) -> Marks:
     """``marks`` of a member whose process has ``health`` at the time of day ``time_ms``."""
+    marks = replace(marks, unlisted=False)
     if health.down is None:
         return replace(marks, down=None, since_ms=0, error="")
     new = replace(marks, down=health.down, error=health.error)  # H1
