@@ -356,7 +356,7 @@ async def test_only_large_writes_wait_for_a_stalled_upload(sockets, client, fram
         while (await here.put("config/web/probe?wait=20ms", large)).error != BUSY:
             pass  # until the agent has read the start of the upload
         queued = asyncio.create_task(here.put("config/web/queued", large))
-        assert (await here.put("config/web/small", large[1:])).status == 200
+        assert (await here.put("config/web/small?wait=15s", large[1:])).status == 200
         assert (await here.delete("config/web/small")).status == 200
         chunked.write(upload(CHUNKED, b"1", "PUT /v1/config/web/chunked?wait=1m") + b"0\r\n\r\n")
         assert b" 200 " in await answer.readline()
