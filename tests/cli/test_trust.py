@@ -7,6 +7,7 @@ import re
 import shlex
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -15,7 +16,7 @@ from tests.admin.restoring import PATIENT
 from tests.helpers.command import Ran, trex
 from tests.helpers.company import Issued, certificate
 from tests.helpers.damage import as_before_the_check
-from tests.helpers.outside import DAY_S, authority
+from tests.helpers.outside import DAY_S, authority, mark_of
 from tests.helpers.waiting import SOON_S, until
 from trex_paxos import connect_blocking, open_listener_blocking
 from trex_paxos.admin import trust
@@ -25,6 +26,7 @@ from trex_paxos.core.access.outside_certificates import certificates_of
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.request_errors import TrexError, Unavailable
+from trex_paxos.core.wire.messages import ListenerReport
 
 WEB = ("--match", "*.web.example.com", "--role", "writer", "--follow", "--prefix", "web/{name}/")
 
@@ -64,26 +66,42 @@ def test_a_rule_is_made_listed_given_another_bundle_and_removed(trex_cluster, ca
     removed = cert("trust", "fleet", "--remove")
     assert removed.code == 0 and "keys rotate" in removed.err and "confirmed" not in removed.err
     assert "this rule may still get requests" in removed.err
-    assert cert("trust", "fleet", "--remove").code == 1
-    assert cert("trust", "fleet", "--remove", "--force").code == 0
-    assert cert("rules", "--json").rows == []
+    assert trex_cluster.client().list("trex/trust/") == []
     assert cert("trust", "fleet", "--remove").code == 1
 
 
-@pytest.mark.usefixtures("trex_cluster", "patient_for_voters")
-def test_a_removed_rule_is_listed_and_only_a_whole_rule_replaces_it(ca):
+@pytest.mark.usefixtures("patient_for_voters")
+def test_a_stored_mark_is_ignored_and_can_be_deleted_or_replaced(trex_cluster, ca, monkeypatch):
+    monkeypatch.setattr("trex_paxos.cli.commands.trust.RULES_MAX", 1)
+    client = trex_cluster.client()
     assert cert("trust", "fleet", "--ca", ca, *WEB).code == 0
-    before = cert("rules", "--json").rows
-    assert cert("trust", "fleet", "--remove", "--fail-on-warning").code == 0
+    mark = rule_text(mark_of(parse_rule(client.get("trex/trust/fleet").value)))
+    for name in ("fleet", "gone"):
+        client.put(f"trex/trust/{name}", mark)
     for words in (["--confirm"], ["--ca", ca]):
         refused = cert("trust", "fleet", *words)
-        assert refused.code == 1 and "has been removed" in refused.err
-    listed = [(row["state"], row["match"], row["role"]) for row in cert("rules", "--json").rows]
-    assert listed == [("removed", WEB[1], None)]
-    assert "removed" in cert("rules").out and "restore" not in cert("rules").err
-    assert "fleet" not in Ran("doctor", "--json").out
+        assert refused.code == 1 and "no readable rule" in refused.err
+    assert cert("rules", "--json").rows == []
+    assert cert("trust", "fleet", "--ca", ca, *WEB, "--json").rows[0]["state"] == "on"
+    assert "at most 1" in cert("trust", "gone", "--ca", ca, *WEB).err
+    assert cert("trust", "gone", "--remove").code == 0
+    assert [each.key for each in client.list("trex/trust/")] == ["trex/trust/fleet"]
+
+
+@pytest.mark.usefixtures("patient_for_voters")
+def test_a_removal_needs_force_while_an_older_listener_has_no_users(trex_cluster, ca, monkeypatch):
+    older = partial(ListenerReport, overrides_rule=False)
+    monkeypatch.setattr("trex_paxos.listeners.reports.ListenerReport", older)
+    trex_cluster.listener(name="old")
+    until(lambda: "old" in Ran("listeners").out.split())
     assert cert("trust", "fleet", "--ca", ca, *WEB).code == 0
-    assert cert("rules", "--json").rows == before
+    for more in ([], ["--force", "--fail-on-warning"]):
+        refused = cert("trust", "fleet", "--remove", *more)
+        assert refused.code == 1 and "Restart 'old' with --users" in refused.err
+        assert [row["rule"] for row in cert("rules", "--json").rows] == ["fleet"]
+    forced = cert("trust", "fleet", "--remove", "--force")
+    assert forced.code == 0 and "Warning: at an older listener" in forced.err
+    assert cert("rules", "--json").rows == []
 
 
 @pytest.mark.usefixtures("patient_for_voters")
@@ -222,8 +240,8 @@ def test_the_order_of_rules_is_told_and_their_number_is_limited(trex_cluster, ca
     assert listed == [*((name, "on") for name in "dabc"), ("e", "unreadable")]
     assert "'e' admits nobody" in cert("rules").err
     assert "'b' (*.web.example.com) may still admit" in cert("trust", "d", "--remove").err
-    monkeypatch.setattr("trex_paxos.cli.commands.trust.RULES_MAX", 5)
-    assert "at most 5" in rule("f", "f").err
+    monkeypatch.setattr("trex_paxos.cli.commands.trust.RULES_MAX", 4)
+    assert "at most 4" in rule("f", "f").err
     assert rule("e", "e").code == 0
     for words in (["--confirm", "--remove"], [], ["--ca", ca, "--follow"], WEB):
         assert cert("trust", "b", *words).code == 2
@@ -243,7 +261,7 @@ def test_a_silent_voter_is_named_and_blocks_no_removal(ca, monkeypatch):
     for words in (("shut-out", "a.web.example.com"), ("trust", "fleet", "--remove")):
         done = cert(*words)
         assert done.code == 0 and "Voter 1 has not confirmed" in done.err
-    assert [row["state"] for row in cert("rules", "--json").rows[:1]] == ["removed"]
+    assert not any("rule" in row for row in cert("rules", "--json").rows)
 
 
 def test_only_confirm_turns_on_a_rule_of_an_earlier_cluster(trex_cluster, ca):

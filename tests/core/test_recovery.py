@@ -8,14 +8,9 @@ from msgspec.structs import replace
 from tests.core.access.test_outside import CLUSTER, FLEET
 from tests.core.metadata.applied import Log, log_of
 from tests.core.test_dormancy import HIGH, LOW, OLD, blank, changed, dormant, raw, seats
+from tests.helpers.outside import mark_of
 from trex_paxos.core.access import REVOKED_KEY, revoked_in
-from trex_paxos.core.access.outside import (
-    RULE_PREFIX,
-    OutsideRules,
-    mark_of,
-    rule_keys_in,
-    rule_text,
-)
+from trex_paxos.core.access.outside import RULE_PREFIX, OutsideRules, rule_keys_in, rule_text
 from trex_paxos.core.eras import GENERATION_SLOTS, generation_of, is_dormant
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.calls import ServiceRaise, encode_request
@@ -236,4 +231,4 @@ def test_trust_rules_are_off_if_later_shut_outs_may_be_missing(voter, go_back, i
     log = log_of(*[c.ConfigPut(RULE_PREFIX + name, text) for name, text in texts.items()])
     rules = OutsideRules(rule_keys_in(after(log, seed(voter), go_back=go_back)), CLUSTER)
     assert {name: rules.is_on(rule) for name, rule in rules.rules.items()} == {"fleet": is_on}
-    assert (list(rules.removed), list(rules.unreadable)) == (["gone"], ["bad"])
+    assert list(rules.unreadable) == ["bad"]

@@ -46,6 +46,8 @@ from trex_paxos.listeners.listener import Listener, open_listener, replica_of
 from trex_paxos.listeners.writes.routes import open_writes
 from trex_paxos.runtime.http import binding
 from trex_paxos.runtime.http.credentials import Tls
+from trex_paxos.runtime.http.logins import Logins
+from trex_paxos.runtime.http.users import User, encode_users
 from trex_paxos.runtime.identity.cluster_file import read_cluster
 from trex_paxos.runtime.identity.credentials import Credentials, own_files
 from trex_paxos.runtime.net.catchup_client import CatchupLink
@@ -83,7 +85,7 @@ def relay_port(listener: Listener) -> int:
 
 class Site:
     """``ports`` has the HTTP and etcd ports by name. Those that end with "+ca" have the authority
-    ``of_option`` as ``--client-ca``."""
+    ``of_option`` as ``--client-ca``, and the admins "machine" and "Ann" as ``--users``."""
 
     def __init__(self, cluster: InProcessCluster) -> None:
         self.cluster = cluster
@@ -115,18 +117,24 @@ class Site:
         self.source = replica_of(listener).source
         own, client_ca = self.cluster.credentials("listener"), self._base / "client-ca.pem"
         client_ca.write_bytes(self.of_option.pem)
+        users_file = self._base / "users.json"
+        users_file.touch(0o600)
+        users_file.write_bytes(encode_users(dict.fromkeys(("machine", "Ann"), User("admin"))))
         writer = self.issued(Grant("port", "writer"))
         setup = HttpSetup(self.config, own, "web", self._base, binding.Site(host=HOST), writer)
         writes = await stack.enter_async_context(open_writes(listener, setup))
         for name in ("http", "http+ca", "etcd", "etcd+ca"):
             file = str(client_ca) if name.endswith("+ca") else ""
+            users = Logins(users_file, name) if file else None
             tls, sock = Tls(Credentials(own, self.id), None, client_ca=file), listening()
             self.ports[name] = sock.getsockname()[1]
             if name.startswith("http"):
-                port = guarded(listener, setup, sock, None, tls, None, writes)
+                port = guarded(listener, setup, sock, None, tls, None, writes, users)
             else:
                 trusted = tls.authorities
-                admit = admitting(listener, HOST, is_local=False, authorities=trusted, tls=tls)
+                admit = admitting(
+                    listener, HOST, is_local=False, users=users, authorities=trusted, tls=tls
+                )
                 port = serving(handlers, sock, tls, admit)
             await stack.enter_async_context(port)
 

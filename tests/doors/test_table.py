@@ -13,7 +13,7 @@ from cryptography import x509
 from msgspec.structs import replace
 
 from tests.doors.sites import HOST, PATIENT_S, Site, Visit, context_of, open_site
-from tests.helpers.outside import CLIENTS, authority, new_key, rule_for
+from tests.helpers.outside import CLIENTS, authority, mark_of, new_key, rule_for
 from tests.helpers.stream_server import StreamServer
 from tests.helpers.waiting import until_async
 from trex_paxos import connect, open_listener
@@ -72,6 +72,7 @@ KINDS = {
     "only-for-clients": Kind(BY_RULE),
     "of-client-ca": Kind(WITH_OPTION),
     "unknown-authority": Kind(),
+    "of-a-mark": Kind(),
     "namesake-of-rule": Kind(),
     "namesake-of-cluster": Kind(),
     "sibling-of-bundle": Kind(),
@@ -97,7 +98,7 @@ async def trusted_folders(site: Site) -> dict[str, Path]:
     """Write the rules, and return credentials of each kind."""
     company, db, restored = authority("company"), authority("db"), authority("restored")
     unlisted_root = authority("unlisted root")
-    listed = authority("listed", unlisted_root)
+    listed, gone = authority("listed", unlisted_root), authority("gone")
     namesake = authority(x509.load_pem_x509_certificate(site.ca).subject)
     await site.admin.put(SHUT_OUT_PREFIX + "stolen.web.example.com", "")
     await site.admin.put(REVOKED_KEY, '["1f"]')
@@ -108,6 +109,7 @@ async def trusted_folders(site: Site) -> dict[str, Path]:
         db=site.rule("*.db.example.com", db),
         restored=replace(site.rule(WEB, restored), cluster="00" * 16),
         namesake=site.rule(WEB, namesake),
+        gone=mark_of(site.rule(WEB, gone)),
     )
     as_voter = [uri_of(Grant("voter-1", "voter"), site.id)]
     made = {
@@ -120,6 +122,7 @@ async def trusted_folders(site: Site) -> dict[str, Path]:
         "only-for-clients": company.issue(WEB_1, uses=[CLIENTS]),
         "of-client-ca": site.of_option.issue(WEB_1),
         "unknown-authority": authority("unknown").issue(WEB_1),
+        "of-a-mark": gone.issue(WEB_1),
         "namesake-of-rule": authority("company").issue(WEB_1),
         "namesake-of-cluster": namesake.issue(WEB_1, uris=as_voter),
         "sibling-of-bundle": authority("sibling", unlisted_root).issue(WEB_1),
@@ -244,7 +247,7 @@ def impatient(monkeypatch):
 
 async def status_at(site: Site, door: str, folder: Path) -> int:
     """The status of a read that needs no voters."""
-    request = (STALE,) if door.startswith("http") else ("/v3/cluster/member/list", "POST", b"{}")
+    request = (STALE,) if door.startswith("http") else ("/v3/auth/status", "POST", b"{}")
     with suppress(IndexError, ConnectionError, ssl.SSLError):
         return (await site.web(door, folder).ask(*request)).status
     return DROPPED

@@ -131,6 +131,11 @@ def rule_for(cluster_id: bytes, match: str, *bundle: Made, role="writer", **righ
     return Rule(cluster_id.hex(), ca, match, role, **rights)
 
 
+def mark_of(rule: Rule) -> Rule:
+    """What 0.15.0 stored in place of ``rule`` when it was removed."""
+    return Rule("removed", rule.ca, rule.match, "reader", read_prefixes=("trex/removed/",))
+
+
 def trust_everywhere(monkeypatch, system: Made) -> None:
     """Let every TLS context trust ``system`` too, as ``truststore.inject_into_ssl()`` does with the
     authorities of the machine."""

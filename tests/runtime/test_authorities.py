@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import ipaddress
-import itertools
 import os
 import ssl
 import time
@@ -18,7 +17,7 @@ from cryptography import x509
 
 from tests.helpers.command import trex_user
 from tests.helpers.company import Issued, replaced
-from tests.helpers.outside import authority, rule_for
+from tests.helpers.outside import authority, mark_of, rule_for
 from tests.runtime.secured import OLD, client, logged, tls_of
 from tests.voters.archive.scenes import CONFIG
 from trex_paxos.core.access.outside import OutsideRules, RuleKeys, rule_text
@@ -45,8 +44,14 @@ class Port:
         self.trust(*bundle)
         self.tls = tls_of(Issued("server").write(folder / "server.pem"), self.file)
         self.client = client(Issued("app", TEAM).write(folder / "app.pem"), OLD)
+        trex_user(folder / "users", "add app --role reader --no-password")
         self.guard = Guard(
-            CONFIG.cluster_id_bytes, set, "host", is_local=False, authorities=self.tls.authorities
+            CONFIG.cluster_id_bytes,
+            set,
+            "host",
+            is_local=False,
+            users=Logins(folder / "users", "--http"),
+            authorities=self.tls.authorities,
         )
         self._first = None
 
@@ -259,29 +264,32 @@ def test_trex_user_says_why_it_cannot_replace_a_mount(tmp_path, monkeypatch):
     assert (ran.exit_code, "Mount its folder" in ran.stderr) == (1, True)
 
 
-def test_a_rule_limits_a_certificate_that_client_ca_also_accepts(tmp_path):
-    root = authority("root")
-    upper = authority("upper", root)
-    lower, cluster = authority("lower", upper), CONFIG.cluster_id_bytes
-    numbers = itertools.count()
+COMPANY = authority("company")
+FLEET = rule_for(CONFIG.cluster_id_bytes, "*.web.example.com", COMPANY)
+RULES = {
+    "matching": FLEET,
+    "narrowed": rule_for(CONFIG.cluster_id_bytes, "a.web.example.com", COMPANY),
+    "another-ca": rule_for(CONFIG.cluster_id_bytes, FLEET.match, authority("next")),
+    "mark": mark_of(FLEET),
+    "deleted": None,
+}
 
-    def rights(name, *bundle, of_cluster=cluster):
-        port = Port(tmp_path, *bundle)
-        rule = rule_for(of_cluster, "*.web.example.com", root, prefixes=("web/",))
-        rules = OutsideRules(RuleKeys({"fleet": rule_text(rule)}), cluster)
-        port.guard = replace(port.guard, ruled=port.tls.admit_by(lambda: rules))
-        folder = lower.issue(name).write(tmp_path / str(next(numbers)), root.pem)
+
+@pytest.mark.parametrize("kind", RULES)
+def test_no_rule_changes_what_a_certificate_of_client_ca_may_do(tmp_path, kind):
+    texts = {"fleet": rule_text(rule)} if (rule := RULES[kind]) else {}
+    rules = OutsideRules(RuleKeys(texts), CONFIG.cluster_id_bytes)
+
+    def verdict(common_name, **changes):
+        port = Port(tmp_path, COMPANY)
+        port.guard = replace(port.guard, ruled=port.tls.admit_by(lambda: rules), **changes)
+        made = COMPANY.issue("b.web.example.com", common_name=common_name)
+        folder = made.write(tmp_path / common_name, COMPANY.pem)
         port.client = client()
         port.client.load_cert_chain(folder / "node.pem", folder / "node.key")
-        try:
-            grant = port.guard.admit(Presented(port.connect(), None, None)).grant
-        except RefusedError as refusal:
-            return str(refusal)
-        return grant.role, grant.prefixes
+        return port.verdict(port.connect())
 
-    for bundle in ((root,), (upper,), (lower, upper), (lower, upper, root)):
-        assert rights("a.web.example.com", *bundle) == ("writer", ("web/",))
-        assert rights("other.example.com", *bundle) == ("admin", ())
-    assert "add every CA of your chain" in rights("a.web.example.com", lower, root)
-    assert rights("other.example.com", lower, root) == ("admin", ())
-    assert "has been disabled" in rights("a.web.example.com", root, of_cluster=b"restored from it")
+    assert verdict("app") == "user app"
+    assert verdict("stranger").startswith("403 your certificate's common name")
+    # An older listener without --users may restart its port's process from this version's files.
+    assert verdict("anybody", users=None).startswith("401")

@@ -13,6 +13,7 @@ import anyio
 import pytest
 from starlette.responses import Response
 
+from tests.helpers.command import trex_user
 from tests.helpers.company import AUTHORITY, certificate
 from tests.helpers.credentials import papers
 from tests.runtime.secured import OLD, Elsewhere, client, logged, tls_of
@@ -231,12 +232,14 @@ def test_options_that_would_protect_nothing_are_refused(caplog, tmp_path):
         (plain._replace(address=""), None, None, "needs an address"),
         (local, tmp_path, None, "serves TLS"),
         (plain, tmp_path, None, "serves TLS"),
+        (local._replace(certificate=tmp_path), tmp_path, None, "--client-ca needs --users"),
         (local._replace(address=""), None, tmp_path, "needs a port"),
     ):
         with pytest.raises(ConfigError, match=words):
             check_ports((given,), client_ca, users)
+    trex_user(users := tmp_path / "users", "add ann --role reader")
     caplog.clear()
     assert not check_ports((local._replace(is_insecure=True),), None, None)
     assert not caplog.records
-    assert check_ports((plain, PortTls("--http", public, None, False)), tmp_path, None)
+    assert check_ports((plain, PortTls("--http", public, None, False)), tmp_path, users)
     assert [each.levelno for each in caplog.records] == [logging.WARNING]

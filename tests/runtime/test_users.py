@@ -81,7 +81,7 @@ def test_only_the_signature_makes_a_certificate_one_of_the_cluster():
     assert verdict(GUARD, certificate("x", OURS, uri)) == ANN
     assert verdict(GUARD, certificate("x", THEIRS, uri)) == 403
     assert verdict(GUARD, certificate("x", OURS, uri_of(ANN, b"x" * 16))) == 403
-    assert verdict(GUARD, certificate("x", THEIRS)) == Grant("x", "admin")
+    assert verdict(GUARD, certificate("x", THEIRS)) == 401
     assert verdict(GUARD, certificate("x", THEIRS, days=-1)) == 403
     assert verdict(replace(GUARD, authorities=None), certificate("x", THEIRS)) == 403
 

@@ -10,7 +10,7 @@ import time
 import pytest
 from cryptography import x509
 
-from tests.helpers.outside import CLIENTS, DAY_S, SERVERS, Made, authority, rule_for
+from tests.helpers.outside import CLIENTS, DAY_S, SERVERS, Made, authority, mark_of, rule_for
 from trex_paxos.core.access import Grant, grant_of, uri_of, why_denied, why_no_stream
 from trex_paxos.core.access.chains import ChainLink
 from trex_paxos.core.access.grants import NAME_CHARS_MAX, why_unreadable
@@ -19,7 +19,6 @@ from trex_paxos.core.access.outside import (
     OutsideRules,
     Rule,
     RuleKeys,
-    mark_of,
     outside_name,
     parse_rule,
     rule_keys_in,
@@ -295,13 +294,6 @@ def test_advice_for_too_few_rights_names_the_rule():
 def test_a_mark_admits_nobody_and_overrules_no_rule():
     made, mark = COMPANY.issue(WEB_1), mark_of(FLEET)
     rules = rules_of(fleet=mark)
-    assert (list(rules.removed), rules.rules, rules.authorities) == (["fleet"], {}, frozenset())
-    assert "has been removed" in holder(made, fleet=mark).refusal
-    assert "has been removed" not in holder(OTHER.issue(WEB_1), fleet=mark).refusal
+    assert (rules.rules, rules.unreadable, rules.authorities) == ({}, {}, frozenset())
+    assert "no rule trusts the authority" in holder(made, fleet=mark).refusal
     assert holder(made, fleet=mark, later=FLEET).grant.rule == "later"
-
-
-def test_a_mark_that_an_older_command_confirms_gives_no_rights():
-    confirmed = json.loads(rule_text(mark_of(FLEET))) | {"cluster": CLUSTER.hex()}
-    grant = holder(COMPANY.issue(WEB_1), fleet=parse_rule(json.dumps(confirmed))).grant
-    assert (grant.role, grant.readable, grant.has_stream) == ("reader", ("trex/removed/",), False)

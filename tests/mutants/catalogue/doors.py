@@ -21,7 +21,6 @@ FITS = "core/access/test_patterns.py::test_all_short_names_fit_as_by_the_twin"
 FOLDER = "core/access/test_outside_folders.py::test_"
 FLOOD = "core/stream/test_key_requests.py::test_a_flood_"
 TABLE = "doors/test_table.py::test_"
-BOTH = "runtime/test_authorities.py::test_a_rule_limits_a_certificate_that_client_ca_also_accepts"
 DOOR = TABLE + "at_each_door"
 RESTARTED = TABLE + "restarted_without_voters"
 APART = TABLE + "a_rule_never_gives_the_rights_of_client_ca[http+ca]"
@@ -76,9 +75,7 @@ _EDITS = (
     ("port-believes-a-role", "only the cluster's key names a role at a port", "src/trex_paxos/runtime/http/ruled_callers.py", "if _is_signed_by(shown, self._credentials.authorities):", 'if b"trex://" in shown:', DOOR + "[claims-admin]"),
     ("port-serves-refused", "a port serves no refused holder", GUARD, "if holder.refusal:", "if False:", DOOR + "[wildcard]"),
     ("client-ca-not-shut-out", "a shut-out holds for --client-ca too", GUARD, "if why := rules.why_shut_out(certificate.names):", 'if why := "":', APART),
-    ("rule-as-client-ca", "a rule's authority is none of --client-ca", GUARD, "elif self.authorities and not vouched_until_s(certificate.chain, rules.authorities):", "elif self.authorities:", DOOR + "[ecdsa]"),
-    ("client-ca-beats-rule", "a rule limits a certificate of --client-ca", GUARD, "if not self.ruled.has_rule_for(certificate):", "if True:", BOTH),
-    ("client-ca-hides-rule", "an intermediate in --client-ca does not hide a rule", GUARD, "certificate = with_issuers(certificate, self.authorities.trusted())", "pass", BOTH),
+    ("rule-as-client-ca", "a rule's authority is none of --client-ca", GUARD, "if self.authorities and not vouched_until_s(certificate.chain, rules.authorities):", "if self.authorities:", DOOR + "[ecdsa]"),
     ("start-forgets-shut-outs", "a stored shut-out holds before a listener is ready", GUARD, "if why := rules.why_shut_out(certificate.names):", "if why := self.revoked() is not None and rules.why_shut_out(certificate.names):", RESTARTED + "[shut-out-of-client-ca]"),
     ("start-grants-by-stored-rule", "a stored rule grants nothing at a port", GUARD, "if self.revoked() is None:", "if False:", RESTARTED + "[ecdsa]"),
     ("start-relays-by-stored-rule", "nor at a relay", "listeners/replica.py", "tip):\n            self.access.use_rules(self.state)", "tip):\n            self.access.use_rules(self.state, self.network.gate)", RESTARTED + "[ecdsa]"),

@@ -1,7 +1,7 @@
-"""Lets ``trex cert trust --remove --force`` warn about listeners that may admit a rule's holders.
+"""Finds the listeners at which removing a trust rule would give its certificates more permissions.
 
-If a listener runs with ``--client-ca`` and without ``--users``, every client that ``--client-ca``
-admits, and that no trust rule limits, gets all the permissions of the listener's write credentials.
+Up to 0.15.0, a listener could run with ``--client-ca`` and without ``--users``. It gives all the
+permissions of its write credentials to each certificate from that file that matches no rule.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ from trex_paxos.health.finding import NAMES_SHOWN
 from trex_paxos.health.gather.listener_survey import Survey
 
 
-async def warnings_after_removal(driver: Driver) -> list[str]:
-    """The warning about listeners that may still admit the holders of a deleted rule."""
-    words = (
-        "has --client-ca without --users. If that file covers the certificates that the rule "
-        "accepted, they have all the permissions of the listener's write credentials without the "
-        "rule. In that case, restart it without that option, or add --users."
+async def danger_of_removal(driver: Driver) -> str:
+    """The danger of removing a rule while such listeners run, and its cure; "" if none runs."""
+    reports = await running_listeners(driver)
+    names = sorted({repr(each.name) for each in reports if each.overrides_rule is not None})
+    if not names:
+        return ""
+    more = f" and {len(names) - NAMES_SHOWN:,} more" if len(names) > NAMES_SHOWN else ""
+    return (
+        "at an older listener with --client-ca and without --users, a certificate that matches no "
+        "rule gets all the permissions of the write credentials. Restart "
+        f"{', '.join(names[:NAMES_SHOWN])}{more} with --users, or without --client-ca."
     )
-    reports = [each for each in await running_listeners(driver) if each.overrides_rule is not None]
-    lines = [f"Warning: the listener {each.name!r} {words}" for each in reports[:NAMES_SHOWN]]
-    if len(reports) > NAMES_SHOWN:
-        lines.append(f"The same applies to {len(reports) - NAMES_SHOWN:,} more.")
-    return lines
 
 
 async def running_listeners(driver: Driver) -> list[ListenerReport]:

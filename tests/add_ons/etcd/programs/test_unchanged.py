@@ -35,7 +35,7 @@ from trex_paxos.dashboard.local import LocalCluster
 pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.timeout(1800), needs("nsenter")]
 libraries, patroni = test_libraries.installed, test_patroni.installed
 TREX = "192.0.2.2"
-COMPANY = "--etcd-certificate server.pem --client-ca root.crt"
+COMPANY = "--etcd-certificate server.pem --client-ca root.crt --users company.json"
 
 
 @contextmanager
@@ -53,6 +53,7 @@ def elsewhere(options, before="true"):
             certificate(site.folder, "server", "root", f"subjectAltName=IP:{TREX}", rsa=True)
             certificate(site.folder, "kube", "team", "extendedKeyUsage=clientAuth", rsa=True)
             site.typed("cat kube.crt team.crt > chain.crt")
+            site.typed("trex user add kube --role admin --no-password --users company.json")
             run = f"trex-listener run --name here --dir here --etcd 0.0.0.0:2379 {options}"
             listener = site.start("here", run)
             listener.wait_for_line("listener.etcd.ready", SOON_S)
