@@ -121,8 +121,9 @@ def test_write_credentials_count_as_refused_only_once_that_is_known(cluster, tmp
         folder, cluster_id, limiting(cluster_id, COMPANY, shut_out=shut_out)
     ).is_refused()
     assert not Ceiling(folder, cluster_id, limiting(cluster_id, COMPANY)).is_refused()
-    for each in (folder, cluster[1], tmp_path / "none"):
-        assert not Ceiling(each, cluster_id, lambda: None, is_required=False).is_refused()
+    for each in (folder, cluster[1]):
+        assert not Ceiling(each, cluster_id, lambda: None).is_refused()
+    assert Ceiling(tmp_path / "none", cluster_id, lambda: None).is_refused()
 
 
 def test_a_root_that_limits_names_limits_reading_too(cluster, tmp_path):
@@ -140,10 +141,9 @@ def test_damaged_or_missing_write_credentials_lift_no_limit(cluster, tmp_path, m
     (folder / "node.pem").write_text("damaged")
     assert running().readable == ("a/",)
     with pytest.raises(RefusedError, match="cannot be used"):
-        Ceiling(folder, cluster[0], rules, is_required=False)()
+        Ceiling(folder, cluster[0], rules)()
     (folder / "node.pem").unlink()
     assert running().readable == ("a/",)
-    assert Ceiling(folder, cluster[0], rules, is_required=False)() is None
     with pytest.raises(RefusedError, match="is missing"):
         Ceiling(folder, cluster[0], rules)()
 

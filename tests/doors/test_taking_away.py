@@ -4,12 +4,21 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 
 import httpx
 import pytest
 from cryptography import x509
 
-from tests.add_ons.etcd.processes import SOON_S, client, cluster, event, ports, start  # noqa: F401
+from tests.add_ons.etcd.processes import (  # noqa: F401
+    SOON_S,
+    client,
+    cluster,
+    event,
+    ports,
+    put,
+    start,
+)
 from tests.doors.sites import HOST, open_site
 from tests.helpers.command import Ran
 from tests.helpers.outside import authority
@@ -168,22 +177,30 @@ class TwoPorts:
 
 
 @pytest.mark.e2e
-@pytest.mark.parametrize("option", ["--http-write", "--write-credentials"])
-def test_ports_that_start_without_their_write_certificate_wait_for_it(cluster, ports, option):  # noqa: F811
+@pytest.mark.parametrize(
+    ("role", "options"), [("reader", []), ("writer", ["--http-write"])], ids=["etcd", "http-write"]
+)
+def test_ports_that_start_without_their_write_certificate_wait_for_it(
+    cluster,  # noqa: F811
+    ports,  # noqa: F811
+    role,
+    options,
+):
     cluster.start_voters()
-    folder = cluster.credentials("etcd")
-    folder.mkdir(0o700)
-    two = TwoPorts(cluster, ports, option, *[folder] * (option == "--write-credentials"))
+    folder, two = cluster.credentials("etcd"), TwoPorts(cluster, ports, *options)
     until(lambda: "credentials are missing" in two.readiness().text, 20)
     assert two.reads("secret") == [503, 503]
-    assert [two.readiness(port).status_code for port in (0, 1)] == [503, 503]
-    cluster.authority.issue(Grant("etcd", "writer", ("app/",), ("app/",)), folder)
+    for readiness in map(two.readiness, (0, 1)):
+        assert readiness.status_code == 503 and "credentials/etcd" in readiness.text
+    logged = f'"port": "--etcd".*rejecting all requests.* in {folder} .* is missing'
+    until(lambda: re.search(logged, cluster.children["here"].output), 20)
+    doctor = "doctor", "--json", "--config", str(cluster.config_path)
+    until(lambda: "--write-credentials, by default credentials/etcd" in Ran(*doctor).out)
+
+    prefixes = ("app/",) if role == "writer" else ()
+    cluster.authority.issue(Grant("etcd", role, prefixes, ("app/",)), folder)
     until(lambda: two.readiness().is_success and two.reads("app/key") == [200, 404], 20)
     assert two.reads("secret") == [403, 403]
-
-
-@pytest.mark.e2e
-def test_ports_that_only_read_need_no_write_certificate(cluster, ports):  # noqa: F811
-    cluster.start_voters()
-    two = TwoPorts(cluster, ports)
-    until(lambda: two.readiness().is_success and two.reads("secret") == [200, 404], 20)
+    with client(ports[0]) as etcd:
+        until(lambda: etcd.get("/readyz").is_success)
+        until(lambda: put(etcd, b"app/key").status_code == (200 if role == "writer" else 403))

@@ -92,7 +92,10 @@ class _Probes:
         try:
             self._keyspace.readable(None)
         except RpcError:  # its text may quote trust rules, which not everybody may see
-            return "it cannot determine what its write credentials may read"
+            return (
+                "it cannot determine what its write credentials may read. Check the certificate in "
+                "--write-credentials, by default credentials/etcd. The listener's log has the cause"
+            )
         look = self._looks.get(needs_leader)
         if look is None or look.done():
             look = self._background.start(self._look(needs_leader=needs_leader))

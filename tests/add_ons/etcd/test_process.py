@@ -51,10 +51,12 @@ def test_it_follows_its_credentials_is_restarted_and_has_metrics(cluster, ports)
             return until(lambda: words in health.get(path).text)
 
         assert "cannot write" in event(listener, "etcd.credentials.missing")["why"]
+        shown("/readyz", "write credentials are missing")
+        cluster.authority.issue(Grant("etcd", "reader"), cluster.credentials("etcd"))
         native.put("colour", "red")
         read = until(lambda: web.post("/v3/kv/range", json={"key": "Y29sb3Vy"}).json().get("kvs"))
         assert read[0]["value"] == "cmVk"
-        assert "only reads" in put(web).json()["message"]
+        assert put(web).status_code == 403
         shown("/readyz?verbose", "[+] etcd: ok")
         shown("/metrics", "trex_etcd_read_only 1.0")
 

@@ -7,18 +7,14 @@ OUTSIDE = "trex_core/access/outside.py"
 GUARD = "src/trex_paxos/runtime/http/guard.py"
 PORTS = "listeners/children/ports.py"
 LIMIT = "src/trex_paxos/cli/read_limit.py"
-WAITS = (
-    "doors/test_taking_away.py::test_ports_that_start_without_their_write_certificate_wait_for_it"
-)
+WAITS = "doors/test_taking_away.py::test_ports_that_start_without_their_write_certificate_wait_for_it[etcd]"
 APART = "runtime/test_authorities.py::test_no_rule_changes_what_a_certificate_of_client_ca_may_do"
 PREFIX = "cli/test_read_limit.py::test_a_new_name_needs_force_for_a_prefix_without_a_separator"
 
 _EDITS = (
-    ("missing-certificate", "a missing write certificate lifts no limit", "src/trex_paxos/runtime/http/certificates.py", "not (is_required or os.path.lexists(file))", "not os.path.lexists(file)", "doors/test_folders.py::test_damaged_or_missing_write_credentials_lift_no_limit"),
-    ("http-write", "--http-write needs the write certificate", PORTS, "needs_writer=True", "needs_writer=False", WAITS + "[--http-write]"),
-    ("named-credentials", "so does --write-credentials", "listeners/__main__.py", "needs_writer=self.write_credentials is not None", "needs_writer=False", WAITS + "[--write-credentials]"),
-    ("etcd-ready", "an etcd port that rejects reads is not ready", "add_ons/etcd/api/probes.py", "self._keyspace.readable(None)", "pass", WAITS + "[--http-write]"),
-    ("read-only-port", "a port that only reads does not need it", PORTS, "needs_ceiling=wanted.needs_writer", "needs_ceiling=True", "doors/test_taking_away.py::test_ports_that_only_read_need_no_write_certificate"),
+    ("missing-certificate", "a missing write certificate lifts no limit at etcd's port", "add_ons/etcd/process.py", "        return ceiling.grant()\n", "        return None if ceiling.is_refused() else ceiling.grant()\n", WAITS),
+    ("silent-refusal", "the log says why reads fail", "add_ons/etcd/process.py", 'if refusal.reason != "not_ready":', "if False:", WAITS),
+    ("etcd-ready", "an etcd port that rejects reads is not ready", "add_ons/etcd/api/probes.py", "self._keyspace.readable(None)", "pass", WAITS),
     ("client-ca-alone", "--client-ca needs --users", PORTS, "if client_ca and not users:", "if False:", "runtime/test_ports.py::test_options_that_would_protect_nothing_are_refused"),
     ("no-user", "a certificate without a rule or a user has no rights", GUARD, "if self.users is None:\n            return None", 'if self.users is None:\n            return Grant("any", "admin")', APART + "[deleted]"),
     ("rule-beats-user", "a rule does not apply to a certificate of --client-ca", GUARD, "if self.authorities is not None and self.authorities.until_s(session):", "if False:", APART + "[matching]"),

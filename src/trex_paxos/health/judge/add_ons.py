@@ -25,7 +25,8 @@ def etcd_endpoints(evidence: Evidence) -> Iterator[Finding]:
     if only_read := states.count(EtcdState.ONLY_READS):
         yield Finding(
             "etcd", "note", "cluster",
-            f"{plural(only_read, 'endpoint')} without credentials: clients can only read there",
+            f"{plural(only_read, 'endpoint')} without a writer's certificate: clients can only "
+            "read there",
             "To let them write, run `trex cert issue --role writer etcd`, and copy the folder.",
             Code.ETCD_ONLY_READS,
         )  # fmt: skip
