@@ -30,6 +30,7 @@ from pathlib import Path
 
 from benchmarks.processes import START_S, cpu_s, of_threads, tree
 from trex_paxos import connect_blocking, open_listener
+from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import BlockingListener
 
@@ -93,6 +94,7 @@ def start_listeners(cluster: LocalCluster, *, with_ports: bool) -> dict[str, int
     children = {"listener": embedded, "with a store": cluster.start_listener("stored")}
     if with_ports:
         folder = cluster.directory / "ports"
+        cluster.authority.issue(Grant("etcd", "reader"), cluster.credentials("etcd"))
         own = ("run", "--name", "ports", "--dir", folder)
         ports = ("--http", f"unix:{folder}.http", "--etcd", f"unix:{folder}.etcd")
         children["with ports"] = cluster.start("ports", "trex_paxos.listeners", *own, *ports)

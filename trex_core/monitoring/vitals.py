@@ -199,13 +199,14 @@ ETCD_TROUBLES: Final[dict[int, tuple[str, str]]] = {
     ),
     EtcdState.BAD_CREDENTIALS: (
         (
-            "cannot write, because its credentials are missing, expired, revoked or damaged, or "
-            "match no trust rule"
+            "cannot write, and may reject reads, because its write credentials are missing, "
+            "expired, revoked or damaged, or match no trust rule"
         ),
         (
-            "Issue them again with `trex cert issue`, and copy them to its machine. If they come "
-            "from another authority, allow them with `trex cert trust`: without a rule, the port "
-            "may refuse reads too."
+            "Copy a valid certificate to the listener's --write-credentials, by default "
+            "credentials/etcd next to the cluster file. `trex cert issue` makes one, and with "
+            "--role reader the port is read-only. If it comes from another authority, allow it "
+            "with `trex cert trust`."
         ),
     ),
     EtcdState.BAD_USERS: (
