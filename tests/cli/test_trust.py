@@ -66,7 +66,7 @@ def test_a_rule_is_made_listed_given_another_bundle_and_removed(trex_cluster, ca
     removed = cert("trust", "fleet", "--remove")
     assert removed.code == 0 and "keys rotate" in removed.err and "confirmed" not in removed.err
     assert "this rule may still get requests" in removed.err
-    assert trex_cluster.client().list("trex/trust/") == []
+    assert not trex_cluster.client().list("trex/trust/")
     assert cert("trust", "fleet", "--remove").code == 1
 
 

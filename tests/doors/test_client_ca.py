@@ -98,7 +98,8 @@ def test_a_rule_stays_until_an_older_listener_without_users_is_upgraded(port, tm
     assert port.trex(*fleet, "--ca", port.ca, *WEB).code == 0
     assert port.trex(*gone, "--ca", port.ca, "--match=gone", "--role=reader").code == 0
     assert trex(*gone, "--remove", env=port.cluster.environment | old).returncode == 0
-    assert json.loads(port.trex("config", "get", "trex/trust/gone").out)["cluster"] == "removed"
+    mark = json.loads(port.trex("config", "get", "trex/trust/gone", "--raw").out)
+    assert mark["cluster"] == "removed"
     until(lambda: "one" in port.trex("listeners").out.split())
     for rule in (fleet, gone):
         refused = port.trex(*rule, "--remove")
