@@ -60,6 +60,7 @@ def test_it_follows_its_credentials_is_restarted_and_has_metrics(cluster, ports)
         shown("/readyz?verbose", "[+] etcd: ok")
         shown("/metrics", "trex_etcd_read_only 1.0")
 
+        shutil.rmtree(cluster.credentials("etcd"))
         first = cluster.authority.issue(Grant("etcd", "writer"), cluster.credentials("etcd"))
         until(lambda: put(web).is_success)
         assert native.get("colour").value == "green"

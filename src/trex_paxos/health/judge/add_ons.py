@@ -27,7 +27,7 @@ def etcd_endpoints(evidence: Evidence) -> Iterator[Finding]:
             "etcd", "note", "cluster",
             f"{plural(only_read, 'endpoint')} without a writer's certificate: clients can only "
             "read there",
-            "To let them write, run `trex cert issue --role writer etcd`, and copy the folder.",
+            "To let them write, give them write credentials from `trex cert issue --role writer`.",
             Code.ETCD_ONLY_READS,
         )  # fmt: skip
     if serving := states.count(EtcdState.SERVES):
