@@ -15,6 +15,7 @@ BREAKS: dict[str, str] = {
     "http-schema trex-listener --http POST /v1/nodes/{id}/work request .copied": _STAMPS,
     "http-schema trex-listener --http PUT /v1/nodes/{id} request .disk": _STAMPS,
     "http-schema trex-listener --http PUT /v1/nodes/{id} request .has_data": _STAMPS,
+    "flag trex config import --force": "`config import` no longer has `--force`",
     "flag trex init --scripted": "`trex init --scripted`, which is gone",
     "json trex agent status .files[].notes": "has no `files[].notes`",
     "json trex config put [].value_base64": "from a pipe or a file only by its size",

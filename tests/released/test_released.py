@@ -43,8 +43,8 @@ def test_nothing_that_was_released_is_gone(part):
 
 def test_each_known_break_has_a_step_in_the_changelog():
     changelog = " ".join((ROOT / "CHANGELOG.md").read_text().split())
-    headings = "## What you must do", "## Steps from"
-    steps = "".join(changelog.partition(each)[2].partition(" ## ")[0] for each in headings)
+    headings = "What you must do", "Steps from"
+    steps = "".join(each for each in changelog.split(" ## ") if each.startswith(headings))
     assert BREAKS.keys() <= {line for part in lists.read().values() for line in part}
     assert [phrase for phrase in BREAKS.values() if phrase not in steps] == []
 
