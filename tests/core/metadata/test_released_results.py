@@ -21,6 +21,11 @@ SOURCES = {
     "trex_core/machine.py": "GuardedMachine",
     "trex_core/replica.py": "_UserMachine",
 }
+# The beginnings of the texts in these files that no logged command can reach.
+NO_RESULTS = (
+    "A member takes its weight times",  # clients add this advice to a result
+    "Ring.of() needs tokens_per_weight",  # the state machine always passes it
+)
 
 
 def template_of(text):
@@ -55,7 +60,8 @@ def strings_of(root, pattern):
     nodes = [node for path in root.glob(pattern) for node in ast.parse(path.read_text()).body]
     if only := SOURCES[pattern]:
         nodes = [node for node in nodes if getattr(node, "name", None) == only]
-    return Counter(text for node in nodes for text in strings_in(node))
+    texts = (text for node in nodes for text in strings_in(node))
+    return Counter(text for text in texts if not text.startswith(NO_RESULTS))
 
 
 def test_no_text_of_a_result_differs_from_the_last_release(tmp_path):
