@@ -29,7 +29,7 @@ from trex_paxos.client.driver.driver import known_grant
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.metadata.rings.ring import DEFAULT_SETTINGS
-from trex_paxos.core.metadata.rings.specs import NAMED_SETTINGS, key_of, parts_of
+from trex_paxos.core.metadata.rings.specs import NAMED_SETTINGS, PREFIX, key_of, parts_of
 
 DIFFERENT: Final = 1
 """Exit code of ``--dry-run`` when something would change."""
@@ -168,13 +168,17 @@ def _refuse_neighbours(planned: tuple[Edit, ...], prefix: str) -> None:
         )
 
 
-async def why_keys_move(client: Client, planned: Iterable[Edit]) -> str:
+async def why_keys_move(client: Client, planned: Sequence[Edit]) -> str:
     """Why the ``planned`` edits must not be made: one changes the tokens of a ring that has
     members. Empty if none does."""
     for edit in planned:
         name, _ = parts_of(edit.key) or ("", "")
         # The cluster rejects an invalid value, with a better message.
         if edit.key != key_of(name, "tokens_per_weight") or bulk.fault(edit, LEVEL):
+            continue
+        # The whole ring is created or deleted, which the cluster refuses while it has members.
+        kinds = (each.kind for each in planned if each.key == key_of(name, PREFIX))
+        if name and edit.kind in kinds:
             continue
         default = (NAMED_SETTINGS if name else DEFAULT_SETTINGS).tokens_per_weight
         now, new = int(edit.found.value if edit.found else default), int(edit.value or default)
@@ -196,7 +200,7 @@ async def _members_in_words(client: Client, name: str) -> str:
     return "this certificate may not see whether the ring has members" if is_limited else ""
 
 
-async def _keep_tokens(client: Client, planned: Iterable[Edit], *, dry_run: bool) -> None:
+async def _keep_tokens(client: Client, planned: Sequence[Edit], *, dry_run: bool) -> None:
     if why := await why_keys_move(client, planned):
         if not dry_run:
             raise FileFaultError(f"Nothing was changed, because {why}")

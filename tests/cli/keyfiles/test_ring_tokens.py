@@ -75,6 +75,16 @@ def test_the_setting_of_a_named_ring_is_not_pruned(fake, file, monkeypatch):
     assert ran.code == REFUSED and "put ring/web/tokens_per_weight 384 --force" in ran.err
 
 
+def test_the_deletion_of_a_whole_ring_gets_no_advice_to_move_its_keys(fake, monkeypatch):
+    raised_to(LEVEL, fake, monkeypatch)
+    ring = {"ring/web/prefix": "web-", "ring/web/tokens_per_weight": "16"}
+    put(fake, **ring)
+    join(fake, "web-1")
+    ran = config("delete", "--prefix", "ring/web/")
+    assert (ran.code, stored(fake)) == (REFUSED, ring)
+    assert "must leave" in ran.err and "--force" not in ran.err
+
+
 @pytest.mark.parametrize("value", ["", "x", "65", "16\n"])
 def test_an_invalid_number_gets_no_advice_to_force_it(fake, value):
     join(fake, "web-1")
