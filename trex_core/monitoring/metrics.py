@@ -587,7 +587,7 @@ LISTENER: Final = (
     Metric(
         "trex_history_missing_slots",
         "gauge",
-        "Slots in the gaps of the listener's history",
+        "Slots in the gaps of the listener's history, without those that a recovery has skipped",
         lambda v, _: v.store and v.store.missing_slots,
     ),
     Metric(

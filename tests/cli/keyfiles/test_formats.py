@@ -126,7 +126,7 @@ def test_bytes_are_a_table_without_a_value_and_any_other_is_the_beginning_of_key
         ("toml", "a" + ".a" * 200 + " = 1", "too deeply"),
         ("toml", f"[{'k' * 1025}]\na = 1", "is too long"),
         ("env", "A=1\n\nB", "line 3: it is not NAME=VALUE"),
-        ("env", "A=${HOME}/x", "'${HOME}' begins a variable"),
+        ("env", "A=${HOME}/x", "line 1: a $ begins a variable"),
         ("env", 'A="pa$word"', "single quotes"),
         ("env", 'A="x" y', "the quotes do not enclose"),
         ("env", 'A="x\nB=1', "the quotes do not enclose"),
@@ -163,10 +163,13 @@ def test_what_cannot_be_meant_is_refused_by_name(format_, text, words):
     assert "\n" not in str(refused.value)
 
 
-@pytest.mark.parametrize("first", "*!@%`")
-def test_an_error_shows_no_password_that_yaml_takes_for_its_syntax(first):
+@pytest.mark.parametrize(
+    ("format_", "text"),
+    [*(("yaml", f"password: {first}secret") for first in "*!@%`"), ("env", "PASSWORD=a${secret}")],
+)
+def test_an_error_shows_no_password_that_is_taken_for_syntax(format_, text):
     with pytest.raises(FileFaultError, match="line 1") as refused:
-        read(f"password: {first}secret", "yaml")
+        read(text, format_)
     assert "secret" not in str(refused.value)
 
 

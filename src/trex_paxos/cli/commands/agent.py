@@ -344,7 +344,8 @@ def status(
         bool,
         _fail_on_warning(
             "Exit with 1 if the status shows an error, or if a member is not up and is not "
-            "unlisted, drained, set down or on standby."
+            "unlisted, drained, set down or on standby. A registered server may also have reported "
+            "that it has stopped."
         ),
     ] = False,
 ) -> None:

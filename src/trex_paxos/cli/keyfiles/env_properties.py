@@ -41,10 +41,9 @@ def env(text: str) -> Iterator[tuple[str, str]]:
         if found[0][0] == "\\":
             return _ENV_ESCAPES.get(found[0][1], found[0])
         if found["name"] not in known:
-            raise fault(
-                f"{found[0]!r} begins a variable, but only ${{NAME}} is supported, with a NAME "
-                "from an earlier line. Write the value itself, or put it in single quotes to keep "
-                "the $"
+            raise fault(  # without the variable's name, which may be part of a password
+                "a $ begins a variable, but only ${NAME} is supported, with a NAME from an earlier "
+                "line. Write the value itself, or put it in single quotes to keep the $"
             )
         expanded += len(known[found["name"]])
         if expanded > EXPANDED_CHARS_MAX:
