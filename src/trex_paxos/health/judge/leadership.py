@@ -72,7 +72,7 @@ def _how_to_write_again(judged: Health) -> str:
             "Nothing is lost. Clients' reads and leases still work. Check those disks, and do not "
             "restart any voter."
         )
-    if not judged.has_majority:
+    if not judged.has_majority or judged.are_disks_empty:
         return judged.advice
     if judged.is_link_full:
         return f"Nothing is lost. Write fewer or smaller values. {FULL_LINK_ADVICE}"
@@ -103,7 +103,7 @@ def leader(evidence: Evidence) -> Iterator[Finding]:
         "voters reach each other on their peer_port (UDP), and that every voter ran at least once "
         "since `trex-voter format`."
     )
-    if judged.is_majority_lost or judged.awaits_add or evidence.revoked:
+    if judged.is_majority_lost or judged.awaits_add or judged.are_disks_empty or evidence.revoked:
         advice = ""
     if code == Code.NO_LEADER:
         advice = evidence.known_causes.of_cut_link() or advice

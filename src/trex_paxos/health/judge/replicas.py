@@ -86,7 +86,8 @@ def versions(evidence: Evidence) -> Iterator[Finding]:
     for subject, version in nodes:
         subjects.setdefault(version, []).append(subject)
     words = f"{nodes[0][1]} everywhere" if len(subjects) == 1 else "an upgrade is under way"
-    if upgrade := feature_levels.ready({each.voter: each.status for each in evidence.replies}):
+    upgrade = feature_levels.ready({each.voter: each.status for each in evidence.replies})
+    if upgrade and not evidence.health.are_disks_empty:  # a new cluster gets its level by itself
         advice = _unless_diverged(evidence.reports.values(), upgrade)
         yield Finding("versions", "note", "cluster", words, advice, Code.LEVEL_UNUSED)
     if len(subjects) < 2:

@@ -80,6 +80,8 @@ def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
             said, effect = {Code.STUCK, Code.VOTER_DORMANT}, "`trex voters add` puts it to use"
         elif judged.is_majority_lost:
             effect = "Recovery is needed"
+        elif judged.are_disks_empty:
+            effect = "The disks are empty, so the cluster is new or needs a recovery"
         elif judged.has_new_disks and not judged.has_majority:
             effect = "The remaining disks are needed"
         more = _in_short(each for each in ours if each not in first and each.code not in said)

@@ -181,7 +181,7 @@ def _is_new(view: Heard, voter_id: int) -> bool:
 def _what_is_left(judged: Health) -> str:
     if judged.state == "unknown" or judged.is_majority_lost or judged.awaits_add:
         return ""
-    if not judged.has_majority:
+    if not judged.has_majority or judged.are_disks_empty:
         return "No write succeeds until more voters are healthy."
     if judged.leader == 0 or judged.writes is False:
         return "Nothing is lost, but no write succeeds until more voters are healthy."
