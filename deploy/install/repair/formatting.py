@@ -11,13 +11,14 @@ from repair.on_server.paths import exists
 from repair.ssh import take_step
 
 
-def format_voter(cluster: ClusterFile, voter: Voter) -> None:
-    """Set aside whatever the voter had before, format it, and give it the cluster file."""
-    format_disk(cluster, voter)
+def format_voter(cluster: ClusterFile, voter: Voter, *, new_cluster: bool = False) -> None:
+    """Set aside whatever the voter had before, format it, and give it the cluster file. Without
+    ``new_cluster``, the voter can only join an existing cluster."""
+    format_disk(cluster, voter, new_cluster=new_cluster)
     uploads.upload(voter.host, cluster)  # last: it shows `switch_over` that the machine is done
 
 
-def format_disk(cluster: ClusterFile, voter: Voter) -> None:
+def format_disk(cluster: ClusterFile, voter: Voter, *, new_cluster: bool = False) -> None:
     """As :func:`format_voter`, but the machine keeps the cluster file that it has."""
     host, has_seed = voter.host, exists(files.LIFE_SEED)
     server.install_if_needed(host)
@@ -26,4 +27,4 @@ def format_disk(cluster: ClusterFile, voter: Voter) -> None:
     which = {"text": cluster.text, "voter": voter.id}
     take_step(host, steps.clear_voter, **which, neighbours=neighbours)
     uploads.upload(host, None, [Delivery.of(voter)], with_seed=has_seed)
-    take_step(host, steps.format_voter, **which, has_seed=has_seed)
+    take_step(host, steps.format_voter, **which, has_seed=has_seed, new_cluster=new_cluster)

@@ -105,7 +105,7 @@ def _switch_voters(host: str, cluster: ClusterFile) -> None:
         for number in ssh.take_step(host, enabled_voters):
             server.stop_voter(number, host, disables=True)
         for voter in voters:
-            format_voter(cluster, voter)
+            format_voter(cluster, voter, new_cluster=True)
     for voter in voters:
         server.start_voter(voter)
 
