@@ -172,12 +172,12 @@ class Cluster:
         self.create(pod)
         return finished(self.inside(pod, kind="initContainers"))
 
-    def allow_format(self, *pods: str) -> None:
+    def allow_format(self, *keys: str) -> None:
         folder = self.place / "objects" / "trex-format"
         shutil.rmtree(folder, ignore_errors=True)
-        for pod in pods:
+        for key in keys:
             folder.mkdir(exist_ok=True)
-            (folder / pod).write_text(str(int(time.time())))
+            (folder / key).write_text(str(int(time.time())))
 
     def start(self, pod: str) -> None:
         """Start ``pod`` somewhere else."""
@@ -220,7 +220,7 @@ class Cluster:
 
     def install(self) -> None:
         """Start the voters for the first time, and the admin pod."""
-        self.allow_format(*PODS)
+        self.allow_format(*PODS, "new-cluster")
         for pod in (*PODS, ADMIN):
             self.start(pod)
         for pod in PODS:
