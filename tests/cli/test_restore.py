@@ -17,7 +17,9 @@ from tests.helpers.waiting import SOON_S
 from trex_paxos.cli import restore as command
 from trex_paxos.cli.keyfiles import bulk
 from trex_paxos.client import do
-from trex_paxos.core.seed import split_seed
+from trex_paxos.core.seed import encode_seed, split_seed
+from trex_paxos.core.snapshot import decode_snapshot, encode_snapshot
+from trex_paxos.core.wire.messages import Genesis
 from trex_paxos.testing.blocking import open_cluster_blocking
 
 SAVED = {"app/changed": "old secret", "app/gone": "1", "other": "1"}
@@ -319,6 +321,20 @@ def test_another_clusters_file_needs_force_and_without_an_id_the_genesis_decides
         assert ran.code == 1 and "from another cluster" in ran.err and keys(client) == SPOILT
     assert restore("backup", "--yes", "--force").code == 0 and keys(client) == {"theirs": "1"}
     assert restore("own", "--yes").code == 0 and keys(client) == SAVED
+
+
+def test_a_file_from_before_the_voters_started_again_needs_force(client):
+    data, tail = split_seed(Path("backup").read_bytes())
+    old = decode_snapshot(data)
+    genesis = Genesis(old.genesis.voters, tuple(each ^ 1 for each in old.genesis.incarnations))
+    pieces = encode_snapshot(old.slot, old.chain, genesis, old.sessions, [old.machine])
+    Path("backup").write_bytes(b"".join(encode_seed(pieces, tail)))
+    ran = restore("backup", "--yes")
+    assert ran.code == 1 and keys(client) == SPOILT
+    assert "another history" in ran.err and "docs/recovery.md" in ran.err
+    ran = restore("backup", "--yes", "--force", "--prefix", "o")
+    assert ran.code == 1 and "also matches" in ran.err and keys(client) == SPOILT
+    assert restore("backup", "--yes", "--force").code == 0 and keys(client) == SAVED
 
 
 @pytest.mark.usefixtures("client")

@@ -39,6 +39,12 @@ _ONLY_BUILT_IN: Final = (
     "No transaction can write the state of your own code. To take that back, use `trex-voter "
     "recover --seed FILE --go-back`"
 )
+_OTHER_HISTORY: Final = (
+    "has this cluster's id but another history, so nothing was changed. The voters have started "
+    "again from new disks, which repeats slots and fencing tokens. To continue the file's history, "
+    "stop all voters, move their directories aside, and recover from the file: see "
+    "docs/recovery.md. To copy only its keys into the running history, add --force"
+)
 
 
 class Restore:
@@ -125,6 +131,10 @@ class Restore:
         seed, now = self._seed, decode_seed("", data)
         if seed.tail.cluster_id:
             is_own = seed.tail.cluster_id == now.tail.cluster_id
+            if is_own and seed.snapshot.formed not in (None, now.snapshot.genesis):
+                if not self._force:
+                    raise ConfigError(f"{seed.name} {_OTHER_HISTORY}")
+                is_own = False
         else:  # a file from a voter's snapshots folder
             is_own = seed.snapshot.genesis == now.snapshot.genesis
         if not (is_own or self._force):
