@@ -770,8 +770,9 @@ def _check_no_evidence(directory: Path) -> None:
     if exists(directory / EVIDENCE_FILE):
         raise ConfigError(
             f"{directory / EVIDENCE_FILE}: this listener stopped, because voters signed "
-            "contradicting tips (hashes of the log). Find out which disk or voter is wrong. Then "
-            "delete this file and the store beside it."
+            "contradicting tips (hashes of the log). Keep the store beside this file, which may "
+            "be the only copy of the data if the voters were formatted again. To find out which "
+            "side is right, see docs/troubleshooting.md, A listener is stuck."
         )
 
 
