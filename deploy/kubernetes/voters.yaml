@@ -53,9 +53,9 @@ spec:
         - name: format
           image: &image trex:0.15.0
           # A volume without a journal is new, or it was lost. Only you know which: the file
-          # format/POD permits formatting it. Otherwise voters that all lost their volumes would start
-          # as an empty cluster, and the loss of the data would go unnoticed. The file holds the time
-          # at which you gave the permission, so that a forgotten one expires.
+          # format/POD permits formatting it. The file holds the time at which you gave the permission,
+          # so that a forgotten one expires. The voter can only join an existing cluster, unless the
+          # file format/new-cluster exists too, which is only for the first installation.
           # While trex-recover works on the volumes, the ConfigMap trex-hold keeps the pod waiting here.
           command:
             - sh
@@ -80,7 +80,8 @@ spec:
                   "docs/kubernetes.md says when and how to create it." >&2
                 exit 1
               fi
-              trex-voter format --id "$voter"
+              if [ -e /etc/trex/format/new-cluster ]; then set -- --new-cluster; fi
+              trex-voter format --id "$voter" "$@"
           env: &environment
             - {name: TREX_CONFIG, value: /etc/trex/cluster/cluster.toml}
             - {name: TREX_DATA, value: /var/lib/trex}

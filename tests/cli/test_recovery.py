@@ -152,7 +152,7 @@ def test_a_backup_needs_no_confirmation_and_the_next_steps_are_printed(write, tm
     assert "begins with the data as of slot 7." in ran.err
     life = tmp_path / "new" / "life.seed"
     config = tmp_path / "new" / "cluster.toml"
-    assert f"trex-voter format --config {config} --id N --seed {life}" in ran.err
+    assert f"trex-voter format --config {config} --id N --seed {life} --new-cluster" in ran.err
     (found,) = Ran("snapshot", "verify", str(life), "--json").rows
     assert (found["slot"], found["keys"], found["cluster"]) == (LIFE_SLOTS, 1, "trex")
     assert life.stat().st_mode & 0o777 == 0o600

@@ -153,7 +153,8 @@ def test_the_kubelet_evicts_ordinary_pods_before_voters_and_listeners(file):
         ("", False),
     ],
 )
-def test_the_permission_to_format_a_volume_lasts_an_hour(tmp_path, given, is_formatted):
+@pytest.mark.parametrize("flag", ["", " --new-cluster"])
+def test_the_permission_to_format_a_volume_lasts_an_hour(tmp_path, given, is_formatted, flag):
     *_, voters = yaml.safe_load_all((DEPLOY / "kubernetes" / "voters.yaml").read_text())
     script = voters["spec"]["template"]["spec"]["initContainers"][0]["command"][-1]
     script = (
@@ -163,11 +164,14 @@ def test_the_permission_to_format_a_volume_lasts_an_hour(tmp_path, given, is_for
     )
     entry = given if isinstance(given, str) else int(time.time()) + given
     (tmp_path / "trex-1").write_text(str(entry))
+    if flag:
+        (tmp_path / "new-cluster").touch()
     env = os.environ | {"HOSTNAME": "trex-1", "TREX_DATA": str(tmp_path)}
     ran = subprocess.run(
         ["sh", "-euc", script], cwd=tmp_path, env=env, capture_output=True, text=True
     )
-    assert (ran.returncode, ran.stdout) == ((0, "format --id 2\n") if is_formatted else (1, ""))
+    wanted = (0, f"format --id 2{flag}\n") if is_formatted else (1, "")
+    assert (ran.returncode, ran.stdout) == wanted
     assert ("Delete that ConfigMap" in ran.stderr) != is_formatted
 
 

@@ -20,6 +20,7 @@ from tests.simulator import options
 from tests.simulator.fleets import scenes as fleets
 from tests.simulator.members import storm
 from tests.simulator.overload import scene, voters
+from tests.simulator.rebuilt import RebuiltWorld
 from tests.simulator.recoveries.world import RecoveryWorld
 from tests.simulator.sickness import SickWorld
 from tests.simulator.staleness import world as staleness
@@ -74,6 +75,11 @@ def _sickness(world_type, seed) -> Played:
 
 def _recoveries(seed, **given) -> Played:
     world = RecoveryWorld(seed, **given).run()
+    return Played(world.counts, note=world.result())
+
+
+def _rebuilt(seed, **given) -> Played:
+    world = RebuiltWorld(seed, **given).run()
     return Played(world.counts, note=world.result())
 
 
@@ -180,6 +186,13 @@ SIMULATORS = {
         _recoveries,
         short_seeds=40,
         night_seeds=3_000,
+        options=OF_PAXOS,
+    ),
+    "rebuilt": Simulator(
+        "one disk starts the cluster amid faults, and later all voters are formatted again",
+        _rebuilt,
+        short_seeds=10,
+        night_seeds=500,
         options=OF_PAXOS,
     ),
     "sickness": Simulator(

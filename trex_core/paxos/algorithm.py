@@ -68,7 +68,8 @@ E9  Until the first slot is committed, the voters are those of the local cluster
     must promise, and each promises only to a candidate with the same initial chain. The first slot
     records their incarnations. No new value is proposed above the first slot until that slot is
     committed, so no vote of another disk can count there. After that the file only lists further
-    voters to catch up from.
+    voters to catch up from. Only a voter with ``may_found`` begins the first election, so voters
+    that have all lost their disks do not start a second log.
 
 An *era* is a range of slots with one set of voters. An *incarnation* is the id of a voter's disk,
 and a *seat* is that disk's right to vote in an era. A *tip* is a leader's last committed slot, with
@@ -623,8 +624,9 @@ class _Turn:
 
     def poll(self) -> None:
         # A voter without a seat cannot be elected, and may get no heartbeats. Only the log can tell
-        # it that it has been added.
-        if not self.is_seated():  # E7
+        # it that it has been added. A disk that may only join waits for the log in the same way.
+        only_joins = self.state.genesis is None and not self.config.may_found  # E9
+        if only_joins or not self.is_seated():  # E7
             self.ask_for_new_slots()
             self.set(leader=NO_BALLOT)
             self.follow(0)

@@ -36,7 +36,8 @@ class Config(msgspec.Struct, frozen=True):
     Recommended: min >= 5 * ``heartbeat_ticks``. ``quorum`` counts promises, pre-votes, accepts and
     heartbeat rounds. None means a majority; with any other system the voters cannot be changed.
     ``level`` is the feature level recorded in the first slot
-    (``voters.server.admin.feature_levels``); 0: none.
+    (``voters.server.admin.feature_levels``); 0: none. Without ``may_found``, the voter stands for
+    no election until it has the first slot (E9).
 
     Raises ``ValueError`` if the fields contradict each other.
     """
@@ -52,6 +53,7 @@ class Config(msgspec.Struct, frozen=True):
     retry_ticks: int = 4
     quorum: QuorumSystem | None = None
     level: int = 0
+    may_found: bool = True
 
     def __post_init__(self) -> None:
         if tuple(sorted(set(self.voters))) != self.voters or self.voter not in self.voters:

@@ -293,10 +293,18 @@ def read_life(path: Path, cluster: ClusterConfig) -> Life:
     return Life(snapshot, data, tail.machine or machine_in(snapshot))
 
 
-def format_files(paths: VoterPaths, cluster_id: bytes, voter: int, life: Life | None = None) -> int:
+def format_files(
+    paths: VoterPaths,
+    cluster_id: bytes,
+    voter: int,
+    life: Life | None = None,
+    *,
+    only_joins: bool = False,
+) -> int:
     """Create the journal of a new voter and the initial snapshot ``life``, if given. Returns the
     journal's incarnation, a random number that identifies this disk. Raises ``JournalError`` if a
-    journal exists, and ``OSError`` if writing fails.
+    journal exists, and ``OSError`` if writing fails. With ``only_joins``, the voter cannot start a
+    new cluster.
     """
 
     def begin() -> None:
@@ -305,7 +313,9 @@ def format_files(paths: VoterPaths, cluster_id: bytes, voter: int, life: Life | 
             snapshots.save(life.snapshot.slot, [life.data])
 
     after = (life.snapshot.slot, life.snapshot.chain) if life is not None else None
-    incarnation = format_journal(paths.journal, cluster_id, voter, after=after, prepare=begin)
+    incarnation = format_journal(
+        paths.journal, cluster_id, voter, after=after, prepare=begin, only_joins=only_joins
+    )
     if life is not None:
         write_machine(paths.directory, life.machine, incarnation)
     return incarnation

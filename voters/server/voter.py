@@ -112,6 +112,7 @@ from trex_paxos.voters.server.admission import KeyGiver, RuleCheck
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.server.callers import Caller
 from trex_paxos.voters.server.checks import CredentialCheck, DiskCheck, RevocationCheck, SeatCheck
+from trex_paxos.voters.server.founding import Founding
 from trex_paxos.voters.server.leadership import STEP_BYTES_MAX, TOO_MANY_READS, Leadership
 from trex_paxos.voters.server.listener_pages import ListenerPages
 from trex_paxos.voters.server.listener_waits import ListenerWaits
@@ -230,6 +231,7 @@ class Voter(OwnClients):
         """The voter and first slot of a catch-up that waits until the earlier slots are applied."""
         self._leadership: Leadership | None = None
         self._roles = RoleLog(self._me, state, self._report)
+        self._founding = Founding(self._me, config.voters, journal.directory)
         self._roster = Roster()
         self._listener_pages = ListenerPages(self._roster)
         self._applied_waits = ListenerWaits(self._roster, self._turns.schedule)
@@ -669,12 +671,21 @@ class Voter(OwnClients):
         self._write()
         if turns.checks.begins(now_s):
             self._periodic.each_second(self.state, self._leadership, now_s)
+            if self._only_joins and self._founding.is_unmarked():
+                self._configure(may_found=True)
         if self._waiters.waiting:
             self._waiters.wake()
         # Events that were queued after the last fold, such as this voter's own vote, must not wait
         # for the next input.
         if self._events:
             turns.schedule()
+
+    @property
+    def _only_joins(self) -> bool:
+        return self.state.genesis is None and not self.config.may_found
+
+    def _configure(self, **changes: int) -> None:
+        self.config = self._gate.config = msgspec.structs.replace(self.config, **changes)
 
     def _read_input(self, now_s: float) -> bool:
         """Queue the events of a finished sync, of the datagrams and of a tick. Returns True if this
@@ -849,7 +860,9 @@ class Voter(OwnClients):
         if before.genesis is None and isinstance(event, Receive):
             self._roles.compare_data(before, event)
             if self.config.level != (level := self._admin.levels.first()):
-                self.config = self._gate.config = msgspec.structs.replace(self.config, level=level)
+                self._configure(level=level)
+        elif before.genesis is None:
+            self._founding.hear(before, event)
         effects = self._gate.step(event)
         after = self.state = self._gate.state
         role, was = after.role, before.role
@@ -1091,6 +1104,8 @@ class Voter(OwnClients):
         patience = NO_QUORUM_TIMEOUTS * self.config.election_ticks_max
         if self._roles.leaderless_ticks(self.state) > patience:
             why = "too few voters can reach each other to elect a leader"
+            if self._only_joins:
+                why = "it has a new disk, and waits to join a cluster"
             self._refuse_submits(RefusalReason.NO_QUORUM, why)
         else:
             self._refuse_submits(RefusalReason.NOT_LEADER)

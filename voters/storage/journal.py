@@ -112,6 +112,9 @@ QUICK_SYNCS: Final = 20
 wait for one."""
 SYNC_AGE_S: Final = 600.0
 """Syncs older than this many seconds are left out of the percentiles."""
+JOINS_FILE: Final = "JOINS"
+"""The mark of a journal whose voter may not start a new cluster (``server.founding``). It is in the
+journal's directory, so that it moves with the journal, and no later journal inherits it."""
 _FORMAT_NAME: Final = "format.tmp"
 _LOCK_NAME: Final = "lock"
 
@@ -164,13 +167,15 @@ def format_journal(
     *,
     after: tuple[int, bytes] | None = None,
     prepare: Callable[[], None] = lambda: None,
+    only_joins: bool = False,
 ) -> int:
     """Create the journal of a new voter and return the journal's incarnation, which is random
     unless given. Raises :class:`JournalError` if the directory is not empty: a voter that
     forgets its promises is unsafe.
 
     ``after`` is the slot and chain of the voter's initial snapshot, if there is one. ``prepare``
-    writes that snapshot, and is called only once the voter is known to be new.
+    writes that snapshot, and is called only once the voter is known to be new. With ``only_joins``,
+    the journal gets the mark JOINS_FILE.
     """
     if len(cluster_id) != CLUSTER_ID_BYTES:
         raise ValueError(f"a cluster id has {CLUSTER_ID_BYTES} bytes, not {len(cluster_id)}")
@@ -184,6 +189,8 @@ def format_journal(
         if _FORMAT_NAME in names:
             disk.unlink(directory / _FORMAT_NAME)
             names.remove(_FORMAT_NAME)
+        if names == [JOINS_FILE]:
+            disk.unlink(directory / names.pop())
         if names:
             raise JournalError(
                 directory,
@@ -194,6 +201,9 @@ def format_journal(
         # First the snapshot: after a crash, a journal without it could neither start nor be
         # formatted again.
         prepare()
+        if only_joins:  # first too, so that no crash leaves the journal without its mark
+            disk.close(disk.create(directory / JOINS_FILE))
+            disk.sync_directory(directory)
         incarnation = incarnation or secrets.randbits(63) or 1
         identity = Identity(cluster_id, voter, incarnation, 0)
         slot, chain = after or (0, chain_start(cluster_id))

@@ -1359,6 +1359,24 @@ def test_tick():
     )
 
 
+def test_tick_of_a_disk_that_only_joins():
+    """E9: it polls only with the first slot, even as the only voter. Slot 10 may end a seed."""
+    product = Product()
+    for voters, may_found, formed, fixed in itertools.product(
+        (VOTERS, (ME,)), (True, False), (True, False), (0, 10)
+    ):
+        product.use(majority(*voters), voters)
+        product.config = msgspec.structs.replace(product.config, may_found=may_found)
+        before = state(FOLLOWERS[0], NO_BALLOT, fixed=fixed, deadline=TICK)
+        if formed:
+            before = msgspec.structs.replace(before, eras=Eras(era(1, 6, 2, *voters)))
+        else:
+            before = msgspec.structs.replace(before, genesis=None, eras=None)
+        after, _ = product.play(before, st.Tick())
+        assert isinstance(after.role, Follower) == (not may_found and not formed)
+    product.report("Tick, only joins", 16, "Poll", "Prepare", "Catchup")
+
+
 # --- other sizes ----------------------------------------------------------------------------
 
 

@@ -52,6 +52,7 @@ def check_voters_and_listeners_serve_metrics(machines):
 def check_every_block_can_be_repeated(machines):
     machines.output("trex1", "systemctl disable --now trex-voter@1")  # as if its start had failed
     shown = machines.output(OWN, "\n".join(INSTALL))
+    assert "may start a new cluster" not in shown and "belongs to a cluster" not in shown, shown
     assert "cart-7 is served by shop/one" in shown, shown
     until(lambda: [row["problems"] for row in status(machines)] == [[]] * 5, 120)
 

@@ -79,6 +79,6 @@ class RoleLog:
             why = (
                 f"Voter {event.sender} and voter {self._me} were formatted with different data, "
                 "so they cannot form a cluster. Stop both, delete their directories, and format "
-                "them with the same seed"
+                "them with the same seed and --new-cluster"
             )
             log(logging.ERROR, "voter.data.differs", voter=self._me, peer=event.sender, why=why)

@@ -296,7 +296,7 @@ def init(
         except (JournalError, OSError) as error:
             end(BROKEN, str(error))
     begin = f" --seed {path.parent / LIFE_FILE}" if seed else ""
-    steps = [] if format_ else [f"trex-voter format --config {path} --id N{begin}"]
+    steps = [] if format_ else [f"trex-voter format --config {path} --id N{begin} --new-cluster"]
     steps += [_start_step(path, runs, service), f"trex status --config {path}"]
     typer.echo("Next, for each voter N:", err=True)
     for step in steps:
@@ -321,7 +321,7 @@ def _init_like(
         end(
             REFUSED,
             f"The old cluster keeps data in {places[0]}, which --format would write to. Omit it, "
-            "move the old data away, and use `trex-voter format`",
+            "move the old data away, and use `trex-voter format --new-cluster`",
         )
     made = init_like(directory, old, [*witnesses, *running], name, life)
     say(f"Every voter, listener and client needs {made.path}, and its own folder:")

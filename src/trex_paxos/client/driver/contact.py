@@ -120,8 +120,9 @@ class Contact:
             return NoQuorum(
                 f"not done in {waited_s:.1f} s: {self.trouble}. The request definitely was not "
                 "proposed. No voter has reported an election yet. The first election of a new or "
-                "restored cluster needs all voters, so check with `trex status` that each one is "
-                "running, and then repeat the request"
+                "restored cluster needs all voters, and `trex-voter format --new-cluster` on one "
+                "of them. If the cluster has lost its disks instead, see docs/recovery.md. "
+                "`trex status` shows the state of each voter"
             )
         if self.answered_at >= since:
             return NoQuorum(

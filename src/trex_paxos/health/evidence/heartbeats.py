@@ -131,6 +131,8 @@ def _known(view: Heard, leader: VoterView | None, voter: VoterView, digest: Vote
     elif role == "leader":
         role = "follower"
     just_started = digest.has_room and not knows_free_space(digest)
+    has_never_voted = digest.promised == NO_BALLOT and digest.role != LEARNER
+    has_only_seed = has_never_voted and digest.fixed == digest.snapshot_slot
     return Known(
         voter=voter.voter,
         role=role,
@@ -147,6 +149,7 @@ def _known(view: Heard, leader: VoterView | None, voter: VoterView, digest: Vote
         certificate_left_s=certificate_left_s(digest),
         learns=digest.role == LEARNER,
         knows_eras=bool(digest.voters),
+        is_empty=digest.fixed == 0 or has_only_seed,
         waits=_waits(voter, digest),
         others=tuple(_seen_causes(view, voter)),
     )

@@ -87,6 +87,7 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
     - ``revoked``: the voter's certificate is known to be revoked.
     - ``learns``: the voter runs, but on a disk that has no vote.
     - ``knows_eras``: the voter knows the set of voters, which can then be changed.
+    - ``is_empty``: the voter has committed nothing since its disk was formatted.
     - ``differs``: the voter reports results or a state that differ from another voter's.
     - ``waits``: what the voter waits for.
     - ``others``: further causes that the caller has found.
@@ -108,6 +109,7 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
     revoked: bool = False
     learns: bool = False
     knows_eras: bool = False
+    is_empty: bool = False
     differs: bool = False
     is_crowded: bool = False
     waits: Waits = Waits()
@@ -181,6 +183,9 @@ class Health(msgspec.Struct, frozen=True):
     """The voters that have a recovery that is not in use."""
     awaits_add: bool = False
     """True if some voter is dormant, and no majority is known to run without the recovery."""
+    are_disks_empty: bool = False
+    """True if a majority answers, and all voters that answer have empty disks. The cluster is then
+    new, or has lost its data."""
 
     @property
     def majority(self) -> int:
@@ -205,6 +210,8 @@ class Health(msgspec.Struct, frozen=True):
             return ADD_MAJORITY
         if self.is_majority_lost:
             return NEW_DISKS
+        if self.are_disks_empty:
+            return EMPTY_DISKS
         if self.may_run:
             return ASK_AGAIN
         if not self.has_majority:
@@ -272,6 +279,8 @@ class _Judge:
         self.new_disks = [each.voter for each in known if each.learns]
         is_lost = not self.leader and len(known) - len(self.new_disks) < self.majority
         self.is_majority_lost = is_lost and not self.awaits_add
+        is_empty = [each.is_empty for each in known if not each.silent]
+        self.are_disks_empty = not self.leader and len(is_empty) >= self.majority and all(is_empty)
         led = self.known[self.leader].waits if self.leader else Waits()
         self.missing = {each.voter: each for each in led.votes}
         """The voters that answer the leader's heartbeats, but not its proposals."""
@@ -588,6 +597,7 @@ class _Judge:
             is_majority_lost=self.is_majority_lost,
             dormant=self.dormant,
             awaits_add=self.awaits_add,
+            are_disks_empty=self.are_disks_empty,
         )
 
     def _writes(self) -> _Writes:
@@ -607,11 +617,7 @@ class _Judge:
             why = f"the disk is new at {listed(self.new_disks)}, so at most {old} can vote"
             return _Writes(False, f"{why}, and {need}")
         if self.leader == 0:
-            if len(self.speaking) < self.majority:
-                answer = "voter answers" if len(self.speaking) == 1 else "voters answer"
-                why = f"only {len(self.speaking)} {answer}, and {need}"
-                return _Writes(None if self.may_run else False, why)
-            return _Writes(False, "no voter leads")
+            return self._writes_without_leader(need)
         leader = self.known[self.leader]
         if leader.silent and not _has_ended(leader):
             others = [each.voter for each in self.speaking if each.ballot == self.ballot]
@@ -664,6 +670,16 @@ class _Judge:
         known = "is known" if sure == 1 else "are known"
         return _Writes(None, f"only {_voters(sure)} {known} to accept writes, and {need}")
 
+    def _writes_without_leader(self, need: str) -> _Writes:
+        if self.are_disks_empty:
+            which = "" if len(self.speaking) == len(self.known) else " that answers"
+            return _Writes(False, f"every voter{which} has a new disk with an empty journal")
+        if len(self.speaking) < self.majority:
+            answer = "voter answers" if len(self.speaking) == 1 else "voters answer"
+            why = f"only {len(self.speaking)} {answer}, and {need}"
+            return _Writes(None if self.may_run else False, why)
+        return _Writes(False, "no voter leads")
+
     def _accepts(self, voter: Known) -> bool | None:
         """True if ``voter`` accepts the leader's proposals; None if unknown, or if only some."""
         if _is_disk_stalled(voter):
@@ -702,6 +718,11 @@ NEW_DISKS: Final = (
     "never from an older copy. Otherwise, recover the cluster from a remaining voter or a backup "
     "with `trex-voter recover` (see docs/recovery.md). That can lose acknowledged writes."
 )
+EMPTY_DISKS: Final = (
+    "If the cluster had data, start the voters from their original disks, or recover it (see "
+    "docs/recovery.md). If the cluster is new, all voters must run and reach each other, and one "
+    "needs `trex-voter format --id N --new-cluster`, which you can run while voter N is running."
+)
 ADD_MAJORITY: Final = (
     "To use the recovery, start enough other voters for a majority, and run `trex voters add "
     "HOST:PORT...` with their addresses. In a cluster of one, pass the voter's own address. If an "
@@ -721,7 +742,7 @@ def _replace(voter: int) -> str:
 def _if_lost(voter: int, judged: Health | _Judge) -> str:
     if judged.awaits_add:
         return f" If its disk is lost, format a new one: `trex-voter format --id {voter}`."
-    if not judged.has_majority:
+    if not judged.has_majority or judged.are_disks_empty:
         return " Format no disk now: the data on it may still be needed."
     advice = f" If its disk or machine is lost, replace it: {_replace(voter)}."
     return advice if judged.knows_eras else ""
@@ -905,6 +926,7 @@ def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
         learns=status.eras is not None
         and not status.eras.now.has(status.voter, status.incarnation),
         knows_eras=status.eras is not None,
+        is_empty=status.eras is None and status.fixed == status.snapshot_slot,  # 0, or a seed's
         differs=differs(status),
         is_crowded=status.is_crowded,
         waits=status.waits,

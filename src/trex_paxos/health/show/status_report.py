@@ -77,7 +77,7 @@ def status_words(evidence: Evidence) -> list[str]:
         writes = f"It is not certain that writes succeed: {judged.why}."
     elif judged.writes is None:
         writes = f"It is unknown whether writes succeed: {judged.why}."
-    elif judged.is_majority_lost or judged.awaits_add:
+    elif judged.is_majority_lost or judged.awaits_add or judged.are_disks_empty:
         writes = f"Writes fail: {judged.why}."
     else:
         unseen = not judged.has_majority and any(each.is_silent for each in judged.voters)

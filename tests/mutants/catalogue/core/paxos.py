@@ -111,8 +111,8 @@ MUTANTS = (
         "a-learner-polls",
         "a voter without a seat polls nobody",
         ALGORITHM,
-        "        if not self.is_seated():  # E7\n",
-        "        if self.state.halted:\n",
+        "        if only_joins or not self.is_seated():  # E7\n",
+        "        if only_joins:\n",
         "core/paxos/test_scenarios.py::test_scenario[era-8]",
     ),
     one(
