@@ -63,11 +63,16 @@ def is_replaced(status: Status, known: Eras | None) -> bool:
     return status.eras is not None and generation_of(status.eras) < generation_of(known)
 
 
+def goes_back(dormancy: Dormancy | None) -> bool:
+    """True for a recovery that was made with ``--go-back``."""
+    return dormancy is not None and dormancy.had >= dormancy.slot
+
+
 def had(status: Status) -> int:
     """The last slot of a voter's data. A dormant recovery has only the data that it was made from,
     and one that goes back claims none: the result is then 0."""
     if dormancy := dormancy_of(status):
-        return dormancy.had if dormancy.had < dormancy.slot else 0
+        return 0 if goes_back(dormancy) else dormancy.had
     return status.last_accepted if status.complete is None else status.complete
 
 
@@ -82,6 +87,11 @@ def has_copied(status: Status, slot: int) -> bool:
     return max(dormant_slot(status), status.fixed) >= slot
 
 
+def is_in_use(status: Status, slot: int) -> bool:
+    """True if a voter shows that the recovery at ``slot`` is established."""
+    return not dormancy_of(status) and generation_of(status.eras) == slot // GENERATION_SLOTS
+
+
 def why_alive(found: Collection[Status], stopped: Collection[Disk] = ()) -> str:
     """Why the cluster needs no recovery (IP7); "" if nothing shows that. ``stopped`` are disks of
     voters that could be started."""
@@ -89,7 +99,10 @@ def why_alive(found: Collection[Status], stopped: Collection[Disk] = ()) -> str:
         if each.leader and not dormancy_of(each):
             return f"The cluster works: voter {each.leader} leads"
     disks = (*stopped, *(Disk(each.voter, each.incarnation, each.eras) for each in found))
-    awake = {disk[:2]: disk.eras.now for disk in disks if disk.eras and not is_dormant(disk.eras)}
+    # A file that a disk has saved before it became dormant cannot be started.
+    dormant = {disk[:2]: generation_of(disk.eras) for disk in disks if is_dormant(disk.eras)}
+    current = (disk for disk in disks if generation_of(disk.eras) >= dormant.get(disk[:2], 0))
+    awake = {disk[:2]: disk.eras.now for disk in current if disk.eras and not is_dormant(disk.eras)}
     era = max(awake.values(), key=lambda era: era.number, default=None)
     if era is not None and 2 * len(era.disks & awake.keys()) > len(era.seats):
         return "A majority of the voters has its data"
@@ -143,15 +156,25 @@ def why_not_wake(
     listed: Collection[int],
     *,
     only_adds: bool = True,
+    go_back: bool = False,
 ) -> str:
     """Why ``new`` must not be added to the voter ``recovered`` (IP7, IP10); "" if they may.
     ``listed`` are the voters of the admin's cluster file. ``only_adds`` is false if the admin also
-    wants to remove voters."""
+    wants to remove voters. ``go_back`` is the admin's consent to a recovery that goes back."""
     voter = recovered.voter
     if why := why_alive(found):
         return (
             f"{why}, so the dormant recovery of voter {voter} is not needed. Format that voter, "
             f"and run `trex voters replace {voter}`"
+        )
+    # It may have been abandoned long ago, and no comparison of data would stop it.
+    if goes_back(dormancy_of(recovered)) and not go_back:
+        return (
+            "To keep the cluster's newest data, start the other voters, because the recovery of "
+            f"voter {voter} goes back to older data. Once they have a leader, format voter {voter} "
+            f"and run `trex voters replace {voter}`. If too few are left, see "
+            "docs/recovery.md#abandon-a-recovery. To discard every later write instead, including "
+            "those since the recovery was made, run `trex voters add` with --go-back"
         )
     if not only_adds:
         return f"Voter {voter} holds a dormant recovery. Put it to use with `trex voters add` first"

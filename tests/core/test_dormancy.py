@@ -13,6 +13,7 @@ from trex_paxos.core.dormancy import (
     dormancy_of,
     had,
     has_copied,
+    is_in_use,
     is_invitation,
     is_replaced,
     shown,
@@ -160,6 +161,12 @@ def test_only_seated_disks_that_are_not_dormant_make_a_majority():
     assert not why_alive([raw(1), raw(2), moved]), "the newest era decides"
 
 
+def test_the_newest_state_of_a_disk_decides_whether_it_counts():
+    recovered = Disk(1, 11, recovery_eras(LOW, LOW, *seats(1)))
+    assert not why_alive([raw(2)], [recovered, Disk(1, 11, OLD)])
+    assert "majority" in why_alive([established(2)], [Disk(1, 11, established(1).eras), recovered])
+
+
 def test_the_highest_recovery_is_woken_unless_an_established_one_replaces_it():
     low, high, copy = dormant(1), dormant(2, HIGH), dormant(3, HIGH, of=2)
     assert to_wake([low, copy, high], [copy]) is high
@@ -186,7 +193,6 @@ def test_a_working_cluster_gets_new_voters_beside_a_forgotten_recovery():
         (dormant(1, HIGH), [dormant(2, data=101)], [], "Voter 2 has more data"),
         (dormant(1, HIGH), [established(2)], [], "Voter 2 has more data"),
         (dormant(1, HIGH), [dormant(2, data=LOW)], [], ""),
-        (dormant(1, HIGH, data=HIGH), [established(2)], [], ""),
         (dormant(1, data=LOW), [raw(2)], [raw(3)], "majority of the voters has its data"),
         (dormant(2, of=1), [blank(3)], [], "only a copy"),
         (dormant(1), [blank(1), blank(2)], [], "has the id 1"),
@@ -194,8 +200,25 @@ def test_a_working_cluster_gets_new_voters_beside_a_forgotten_recovery():
     ],
 )
 def test_a_recovery_is_woken_only_with_a_majority_and_the_best_data(recovered, new, others, words):
-    why = why_not_wake(recovered, new, [recovered, *new, *others], LISTED)
-    assert words in why if words else not why
+    for go_back in (False, True):
+        why = why_not_wake(recovered, new, [recovered, *new, *others], LISTED, go_back=go_back)
+        assert words in why if words else not why
+
+
+@pytest.mark.parametrize("other", [blank(2), raw(2), established(2)])
+def test_a_recovery_that_goes_back_needs_consent_and_still_a_majority(other):
+    found = [back := dormant(1, HIGH, data=HIGH), other]
+    for only_adds in (True, False):
+        why = why_not_wake(back, [other], found, LISTED, only_adds=only_adds)
+        assert why.startswith("To keep") and why.endswith("--go-back")
+    assert not why_not_wake(back, [other], found, LISTED, go_back=True)
+    assert "Also add 1" in why_not_wake(back, [back], found, LISTED, go_back=True)
+
+
+def test_only_an_established_voter_of_its_generation_shows_that_a_recovery_is_in_use():
+    unhidden = raw(2, recovery_eras(LOW, 100, *seats(1)), LOW)
+    others = (raw(2), blank(2), dormant(1), unhidden, established(2, HIGH))
+    assert is_in_use(established(2), LOW) and not any(is_in_use(each, LOW) for each in others)
 
 
 def test_only_adding_wakes_a_recovery():

@@ -435,6 +435,7 @@ class Client(BaseClient):
         remove: Iterable[int] = (),
         copied: Callable[[Copied], None] | None = None,
         deadline_s: float = CHANGE_S,
+        go_back: bool = False,
     ) -> Eras:
         """Add and remove voters in a single change.
 
@@ -447,12 +448,14 @@ class Client(BaseClient):
           to another disk or machine.
         - ``copied``: called with each new voter's progress.
         - ``deadline_s``: the longest time to wait without any progress.
+        - ``go_back``: accept a recovery that was made with ``--go-back``, which discards every
+          later write. All other checks still apply.
 
         Raises :class:`ConfigError`, :class:`Rejected` (whose message says what to do first),
         :class:`Unavailable` or :class:`NoQuorum`. Raises :class:`OutcomeUnknown` if the change may
         still happen.
         """
-        return await change_voters(self.driver, add, remove, copied, deadline_s)
+        return await change_voters(self.driver, add, remove, copied, deadline_s, go_back=go_back)
 
 
 @in_own_task

@@ -69,6 +69,8 @@ async def change_voters(
     deadline_s: float = CHANGE_S,
     waits: Callable[[str], None] | None = None,
     says: Callable[[str], None] = lambda _: None,
+    *,
+    go_back: bool = False,
 ) -> Eras:
     """Add the voters at ``add`` (``HOST:PORT``, their client ports) and remove those in ``remove``,
     in one change. A voter whose id is in both moves to another disk or machine. ``copied`` is
@@ -77,7 +79,7 @@ async def change_voters(
     voters have committed a slot.
 
     If a voter holds a dormant recovery, the new voters are added to that, which puts it to use.
-    ``says`` is called with each step of this.
+    ``says`` is called with each step of this. A recovery that goes back needs ``go_back``.
 
     ``deadline_s`` is the longest time without progress. Raises ConfigError, Rejected (with what to
     do first), Unavailable, NoQuorum, and OutcomeUnknown if the change may still happen.
@@ -91,7 +93,8 @@ async def change_voters(
     new = await _new_voters(driver, places, leader.machine, deadline_s, waits)
     if not is_ordinary(leader, new.values()):
         added = [_seat(status) for status in new.values()]
-        await wake(driver, added, deadline_s, says, only_adds=not gone)
+        if eras := await wake(driver, added, deadline_s, says, only_adds=not gone, go_back=go_back):
+            return eras
         leader = await driver.find_leader(deadline_s)
     assert leader.eras is not None, "find_leader waits for the first slot"
     era = leader.eras.now

@@ -16,7 +16,7 @@ import anyio
 from trex_paxos.client.driver.deadlines import OneShot
 from trex_paxos.client.driver.driver import Driver, admin_of
 from trex_paxos.client.driver.pipeline import PendingCommand, Ticket
-from trex_paxos.core.dormancy import has_copied, to_wake, why_not_wake
+from trex_paxos.core.dormancy import has_copied, is_in_use, to_wake, why_not_wake
 from trex_paxos.core.request_errors import (
     NoQuorum,
     OutcomeUnknown,
@@ -24,12 +24,13 @@ from trex_paxos.core.request_errors import (
     TrexError,
     Unavailable,
 )
-from trex_paxos.core.wire.messages import Dormancy, Kind, Seat, Status, VoterRequest
+from trex_paxos.core.wire.messages import Dormancy, Eras, Kind, Seat, Status, VoterRequest
 
 ANSWER_S: Final = 3.0
 """Seconds after which a voter counts as silent."""
 LOOK_S: Final = 0.2
 """Interval at which the new voters are polled."""
+IN_USE: Final = "The recovery has succeeded, and is in use."
 
 
 async def wake(
@@ -39,21 +40,29 @@ async def wake(
     says: Callable[[str], None],
     *,
     only_adds: bool,
-) -> None:
-    """Give the highest dormant recovery the voters ``add``, unless this is an ordinary change.
+    go_back: bool,
+) -> Eras | None:
+    """Give the highest dormant recovery the voters ``add``, and return the new eras. Returns None
+    if the leader must be asked instead: this is an ordinary change, or the response was lost.
     ``says`` gets each step once. Raises Rejected. After ``deadline_s`` without progress, raises
     Unavailable, or OutcomeUnknown if the seats were requested."""
     admin, says = admin_of(driver), cache(says)
     began = anyio.current_time()
-    ends, copies, has_asked = began + deadline_s, 0, False
+    ends, copies, asked_slot = began + deadline_s, 0, 0
     while True:
         try:
             answers = await admin.survey(ANSWER_S)
             new = [await _status(driver, seat) for seat in add]
             found = [*new, *filter(None, answers.values())]
+            # Another operator's recovery must not turn this one's success into a refusal.
+            if asked_slot and any(is_in_use(each, asked_slot) for each in found):
+                says(IN_USE)
+                return None
             if (recovered := to_wake(found, new)) is None:
-                return
-            if why := why_not_wake(recovered, new, found, admin.listed, only_adds=only_adds):
+                return None
+            if why := why_not_wake(
+                recovered, new, found, admin.listed, only_adds=only_adds, go_back=go_back
+            ):
                 raise Rejected("refused", why)
             for voter in sorted({place.id for place in answers} - {each.voter for each in found}):
                 says(f"Voter {voter} does not answer. Writes that only it has will be lost.")
@@ -70,14 +79,16 @@ async def wake(
                 await _invite(driver, dormancy, seats, lacking, left_s, says)
             else:
                 says(f"Putting the recovery of voter {own.id} to use.")
-                has_asked, learned = True, (dormancy.slot,) * len(seats)
+                asked_slot, learned = dormancy.slot, (dormancy.slot,) * len(seats)
                 request = VoterRequest(1, dormancy.had, seats, (), learned)
-                await admin.ask_dormant(own, request, left_s)
+                eras = await admin.ask_dormant(own, request, left_s)
+                says(IN_USE)
+                return eras
         except (NoQuorum, Unavailable) as error:
             # The dormant voter may still be starting. Or it has made the change, and does not lead.
             if anyio.current_time() < ends:
                 await anyio.sleep(LOOK_S)
-            elif has_asked:
+            elif asked_slot:
                 ticket = Ticket(PendingCommand(Kind.ERA, b""), OneShot(), began)
                 why = f"{error}. The recovery may still be put to use"
                 raise OutcomeUnknown(why, ticket, "repeat the request") from error

@@ -339,7 +339,7 @@ class Site:
         self.wipe(*others)
         slot = await self.recover(voter, *options)
         await self.start(*self.ids)
-        await self.add(*others or [voter])
+        await self.add(*others or [voter], options=["--go-back"] if "--go-back" in options else ())
         return slot
 
     # --- applications, which stay open until the end ------------------------------------------

@@ -240,7 +240,7 @@ async def test_even_going_back_is_refused_while_the_cluster_works(site):
     await site.recover(1, *sources, "--go-back")
     await site.start(1, 2, 3)
     await site.put("week")
-    await site.add_is_refused("The cluster works", 2)
+    await site.add_is_refused("The cluster works", 2, options=["--go-back"])
     assert await site.keys() == ["kept", "week"]
 
 

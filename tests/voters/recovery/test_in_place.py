@@ -46,10 +46,10 @@ class Site(Here):
         paths = directories(self.path(voter))
         return await asyncio.to_thread(in_place.recover, self.cluster, voter, paths, held, wanted)
 
-    async def add(self, *voters):
+    async def add(self, *voters, go_back=False):
         places = [f"127.0.0.1:{self.cluster.voter(voter).client_port}" for voter in voters]
         async with self.admin() as client:
-            return await client.change_voters(add=places, deadline_s=SOON_S)
+            return await client.change_voters(add=places, deadline_s=SOON_S, go_back=go_back)
 
     def salvage(self, voter):
         pieces, _ = read_disk(self.cluster, voter, directories(self.path(voter)))
@@ -247,7 +247,7 @@ async def test_a_custom_machine_is_recovered_with_its_class_and_its_revocations(
                 await site.recover(1, seed, go_back=True, machine=Adder())
             await site.recover(1, seed, go_back=True, machine=Adder(), revoked=frozenset({"abc"}))
             await site.start()
-            await site.add(1)
+            await site.add(1, go_back=True)
             assert site.running[1].replica.machine.total == 4
             assert site.running[1]._clients.revoked == {"abc"}
 

@@ -101,6 +101,13 @@ def add(
         list[str],
         typer.Argument(metavar="HOST:PORT...", help="Host and client_port of each new voter."),
     ],
+    go_back: Annotated[
+        bool,
+        typer.Option(
+            "--go-back",
+            help="Accept a recovery that was made with --go-back, and discard every later write.",
+        ),
+    ] = False,
 ) -> None:
     """Add new voters, which must already be running: see docs/operations.md.
 
@@ -112,7 +119,7 @@ def add(
     After `trex-voter recover`, name enough voters for a majority, together with the dormant one.
     That puts the recovery to use, and all clients and listeners follow it: see docs/recovery.md.
     """
-    _change(call, addresses, [])
+    _change(call, addresses, [], go_back=go_back)
 
 
 @voters_app.command()
@@ -154,7 +161,9 @@ def remove(
     _change(call, [], ids)
 
 
-def _change(call: Call, places: list[str] | list[str | None], gone: list[int]) -> None:
+def _change(
+    call: Call, places: list[str] | list[str | None], gone: list[int], *, go_back: bool = False
+) -> None:
     """Add the voters at ``places`` (HOST:PORT), remove the voters with the ids ``gone``, and print
     the result. A place of None stands for the address of the removed voter.
     """
@@ -181,8 +190,9 @@ def _change(call: Call, places: list[str] | list[str | None], gone: list[int]) -
         before = leader.eras
         add = _addresses(client.driver.cluster, places, gone)
         eras = await change_voters(
-            client.driver, add, gone, progress, deadline_s, progress.waits, progress.says
-        )
+            client.driver, add, gone, progress, deadline_s, progress.waits, progress.says,
+            go_back=go_back,
+        )  # fmt: skip
         done = True
         progress.end()
         found = await ask_statuses(client.driver, min(deadline_s, DEADLINE))

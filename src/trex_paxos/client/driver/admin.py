@@ -371,14 +371,17 @@ class Admin:
         )
         return msgspec.msgpack.decode(answer.body, type=Eras)
 
-    async def ask_dormant(self, seat: Seat, request: VoterRequest, deadline_s: float) -> None:
-        """Send ``request`` to the dormant voter ``seat``, and wait until the change is made."""
+    async def ask_dormant(self, seat: Seat, request: VoterRequest, deadline_s: float) -> Eras:
+        """Send ``request`` to the dormant voter ``seat``, and wait until the change is made.
+        Returns the new eras."""
         place = VoterEntry(seat.id, seat.host, 0, seat.client_port, 0, "")
         try:
-            await self._ask_at(place, request, deadline_s)
+            answer = await self._ask_at(place, request, deadline_s)
         except asyncio.CancelledError:
             self._contact.cancelled(request)
             raise
+        assert isinstance(answer, Answer), f"a change is answered with eras, not {type(answer)}"
+        return msgspec.msgpack.decode(answer.body, type=Eras)
 
     @property
     def listed(self) -> tuple[int, ...]:
