@@ -12,7 +12,7 @@ from trex_paxos.core.eras import GENERATION_SLOTS
 from trex_paxos.core.recovery import recovery_eras
 from trex_paxos.core.wire.messages import NO_BALLOT, GivenUp, Seat
 from trex_paxos.health.evidence.heard import Clock, hear
-from trex_paxos.health.evidence.majority import ADD_MAJORITY
+from trex_paxos.health.evidence.majority import ADD_MAJORITY, KEEP_NEWEST
 from trex_paxos.health.show import doctor
 from trex_paxos.health.show.status_report import status_json, status_rows, status_words
 
@@ -78,6 +78,19 @@ def test_a_dormant_recovery_asks_for_a_majority(dormant, others):
     verdict = diagnosis.findings[-1]
     assert (blamed(diagnosis), diagnosis.exit_code) == ([], doctor.NO_LEADER)
     assert "voter 1 is dormant" in verdict.words and verdict.advice == ADD_MAJORITY
+
+
+def test_nobody_advises_using_a_recovery_that_goes_back_unless_a_later_one_replaces_it():
+    back = shown(replace(RECOVERED, eras=recovery_eras(SLOT, SLOT, Seat(1, 1))))
+    running = {1: back, 2: polling(2, ERAS, (3,)), 3: replace(polling(3, ERAS), incarnation=99)}
+    found = dict.fromkeys(VOTERS, REFUSED) | running
+    words = status_words(asked(found))
+    said = " ".join([*words, *(f"{f.words} {f.advice}" for f in examined(found, {}).findings)])
+    assert words[-1] == KEEP_NEWEST
+    for wrong in ("voters add", "go-back", "trex-voter format"):
+        assert wrong not in said
+    later = shown(status(2, eras=recovery_eras(2 * SLOT, 900, Seat(2, 2))))
+    assert status_words(asked(found | {2: later}))[-1] == ADD_MAJORITY
 
 
 def test_voters_that_may_run_elsewhere_leave_it_open_whether_writes_succeed():

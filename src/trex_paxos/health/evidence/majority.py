@@ -17,11 +17,19 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from trex_paxos.core.dormancy import dormancy_of
+from trex_paxos.core.dormancy import dormancy_of, goes_back
 from trex_paxos.core.monitoring.alarms import DISK_STALL_ADVICE
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS, STALL_MS
 from trex_paxos.core.monitoring.waits import LONG_SYNC_MS
-from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, MissingVote, Status, VoterDigest, Waits
+from trex_paxos.core.wire.messages import (
+    NO_BALLOT,
+    Ballot,
+    Dormancy,
+    MissingVote,
+    Status,
+    VoterDigest,
+    Waits,
+)
 from trex_paxos.health import fmt
 from trex_paxos.health.codes import Code
 
@@ -90,6 +98,7 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
     - ``is_empty``: the voter has committed nothing since its disk was formatted.
     - ``differs``: the voter reports results or a state that differ from another voter's.
     - ``waits``: what the voter waits for.
+    - ``dormancy``: the recovery of a dormant voter, if its status is known.
     - ``others``: further causes that the caller has found.
     """
 
@@ -113,6 +122,7 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
     differs: bool = False
     is_crowded: bool = False
     waits: Waits = Waits()
+    dormancy: Dormancy | None = None
     others: tuple[Cause, ...] = ()
 
     @property
@@ -186,6 +196,8 @@ class Health(msgspec.Struct, frozen=True):
     are_disks_empty: bool = False
     """True if a majority answers, and all voters that answer have empty disks. The cluster is then
     new, or has lost its data."""
+    goes_back: bool = False
+    """True if the highest dormant recovery would discard newer data. Nobody advises using it."""
 
     @property
     def majority(self) -> int:
@@ -207,7 +219,7 @@ class Health(msgspec.Struct, frozen=True):
     def advice(self) -> str:
         """Advice on which voter may be stopped, or on how to regain a lost majority."""
         if self.awaits_add:
-            return ADD_MAJORITY
+            return KEEP_NEWEST if self.goes_back else ADD_MAJORITY
         if self.is_majority_lost:
             return NEW_DISKS
         if self.are_disks_empty:
@@ -273,6 +285,8 @@ class _Judge:
         self.knows_eras = any(each.knows_eras for each in known)
         self.leader, self.ballot = self._leader()
         self.dormant = tuple(each.voter for each in known if each.role == DORMANT)
+        held = (each.dormancy for each in known if each.dormancy)
+        self.goes_back = goes_back(max(held, key=lambda each: each.slot, default=None))
         formed = sum(each.knows_eras for each in self.speaking)  # a blank disk does not count
         self.awaits_add = bool(self.dormant) and not self.leader and formed < self.majority
         self.has_majority = self._has_majority() and not self.awaits_add
@@ -440,6 +454,8 @@ class _Judge:
         """Why ``voter``, which is a learner or dormant, does not vote, and what to do."""
         if voter.role == DORMANT:
             advice = "It changes nothing until `trex voters add` gives it a majority."
+            if self.goes_back:
+                advice = "It changes nothing while it is dormant."
             if not self.awaits_add:
                 advice = (
                     "The other voters have a majority without it. If it stays dormant, drop the "
@@ -449,7 +465,7 @@ class _Judge:
             words = "is dormant: it holds a recovery that is not in use"
             return Cause(Code.VOTER_DORMANT, DORMANT, words, advice)
         advice = "Leave it running. It can get a vote once a majority of the voters runs."
-        if self.awaits_add:
+        if self.awaits_add and not self.goes_back:
             advice = "Leave it running, and name it in `trex voters add`."
         elif self.has_majority:
             advice = f"Next: {_replace(voter.voter)}."
@@ -598,6 +614,7 @@ class _Judge:
             dormant=self.dormant,
             awaits_add=self.awaits_add,
             are_disks_empty=self.are_disks_empty,
+            goes_back=self.goes_back,
         )
 
     def _writes(self) -> _Writes:
@@ -728,6 +745,10 @@ ADD_MAJORITY: Final = (
     "HOST:PORT...` with their addresses. In a cluster of one, pass the voter's own address. If an "
     "add was interrupted, repeat it. To keep the old data instead, start the old majority."
 )
+KEEP_NEWEST: Final = (
+    "The recovery would discard the cluster's newest data. To keep that data, start the other "
+    "voters. If too few are left, or you are returning to older data now, see docs/recovery.md."
+)
 ASK_AGAIN: Final = (
     "Do not stop any voter: too little is known. If this machine is busy or far from them, wait "
     "longer (`trex status --deadline 30`), or ask from another machine."
@@ -740,7 +761,7 @@ def _replace(voter: int) -> str:
 
 
 def _if_lost(voter: int, judged: Health | _Judge) -> str:
-    if judged.awaits_add:
+    if judged.awaits_add and not judged.goes_back:
         return f" If its disk is lost, format a new one: `trex-voter format --id {voter}`."
     if not judged.has_majority or judged.are_disks_empty:
         return " Format no disk now: the data on it may still be needed."
@@ -908,8 +929,8 @@ def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
     ``newest`` is the highest slot that any voter knows to be committed. Below ``free_bytes_min`` a
     voter accepts no writes.
     """
-    if dormancy_of(status):
-        return Known(voter=status.voter, role=DORMANT)
+    if dormancy := dormancy_of(status):
+        return Known(voter=status.voter, role=DORMANT, dormancy=dormancy)
     lacks = newest - status.fixed
     return Known(
         voter=status.voter,

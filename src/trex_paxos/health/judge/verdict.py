@@ -78,6 +78,7 @@ def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
             said, effect = {Code.STUCK, Code.DISK_STALLED}, "Writes wait, and nothing is lost"
         elif judged.awaits_add:
             said, effect = {Code.STUCK, Code.VOTER_DORMANT}, "`trex voters add` puts it to use"
+            effect = "It would discard the newest data" if judged.goes_back else effect
         elif judged.is_majority_lost:
             effect = "Recovery is needed"
         elif judged.are_disks_empty:
