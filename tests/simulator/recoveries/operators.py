@@ -38,6 +38,8 @@ class Operator:
         self.unreachable = unreachable
         self._awaited = 0
         """The slot that the invited voters are to copy; 0 without an invitation."""
+        self._goes_back = False
+        """Whether this person wants to go back, and so passes ``--go-back`` to both commands."""
 
     def _answering(self) -> list[DormantVoter]:
         voters = (each for each in self.world.voters.values() if each.up)
@@ -46,7 +48,7 @@ class Operator:
 
     def _count(self, command: str, why_not: str) -> None:
         words = ("works", "majority of the", "more data", "Also add", "only a copy", "removed")
-        reason = next((each for each in (*words, "clock") if each in why_not), why_not)
+        reason = next((each for each in (*words, "clock", "goes back") if each in why_not), why_not)
         self.world.counts[f"{command} refused: {reason}" if why_not else command] += 1
 
     # --- trex-voter recover -----------------------------------------------------------------
@@ -73,6 +75,7 @@ class Operator:
         data = b"".join(recovery.recovered(capture, slot, sources, seat).encode())
         self.history.on_prepared(data, reach, (voter.address, voter.incarnation))
         voter.disk.snapshots[slot] = data
+        self._goes_back = go_back
         return True
 
     def _judge_data(self, applied: int, seeds: Sequence[Seed], *, go_back: bool) -> int:
@@ -121,7 +124,7 @@ class Operator:
         self._awaited = 0
         if (recovered := dormancy.to_wake(found, new)) is None:
             return self._ask_the_leader(admin, voters, new)
-        if why := dormancy.why_not_wake(recovered, new, found, listed):
+        if why := dormancy.why_not_wake(recovered, new, found, listed, go_back=self._goes_back):
             self._count("add", why)
             return False
         held, generation = recovered.dormancy, self.history.of_slot(recovered.dormancy.slot)
@@ -140,7 +143,9 @@ class Operator:
 
     def _judge_the_others(self, reach: int, voters: dict[int, DormantVoter]) -> None:
         """At the point of no return, no voter that answers may lead or have committed more. A
-        recovery that goes back has no ``reach``."""
+        recovery that goes back has no ``reach``, and only an operator who wants that may use it."""
+        if not reach and not self._goes_back:
+            raise Violation("a recovery goes back, although its operator has not agreed to that")
         for voter in voters.values():
             if voter.leadership is not None:
                 raise Violation(f"a recovery is put to use, although {voter} leads")
