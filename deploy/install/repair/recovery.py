@@ -95,6 +95,8 @@ class _Recovery:
             self._retire(voter)
         if joining := self._seatless(status):
             self._add(joining)
+            unchanged = "The cluster was working, so no data was changed."
+            say(unchanged if status.works else "Recovered.")
         for voter in self._new.voters.values():
             if voter not in self._voters and not (status.works and voter.id in status.hosts):
                 to_do(
@@ -102,13 +104,20 @@ class _Recovery:
                     f"`recover_majority`. If it is gone, run `recover_majority {voter.id}=HOST`."
                 )
         if self._request.moves:
-            self._new.save()
-            if len(self._moved_away) == len(self._new.voters):
-                to_do("No old address remains, so restart all listeners, agents and applications.")
-            sending.send_everywhere(self._new)
-        if status.works and not joining:
+            self._publish_moves()
+        if not joining:
             raise RepairError(WORKS)
-        say("The cluster was working, so no data was changed." if status.works else "Recovered.")
+
+    def _publish_moves(self) -> None:
+        """Save and send the new cluster file. A machine that is missed does not fail a recovery."""
+        self._new.save()
+        to_do(f"Update your offline copy of {files.CLUSTER}.")
+        if len(self._moved_away) == len(self._new.voters):
+            to_do("No old address remains, so restart all listeners, agents and applications.")
+        try:
+            sending.send_everywhere(self._new)
+        except RepairError as error:
+            to_do(f"Not every machine has the new cluster file, which send_all sends. {error}")
 
     def _status(self) -> trex.Status:
         """The cluster's status. `trex status` also fails for a fault of the operator's credentials,
@@ -180,9 +189,12 @@ class _Recovery:
         try:
             uploads.recover(self._new, chosen, seeds, self._request.after_slot, accepts_loss=False)
             if not self._request.accepts_loss:
+                # The question may wait for hours, and voters that return may need this one.
+                self._start_if_it_has_data(chosen)
                 _ask()
                 if (status := self._status()).works:  # the voters are back, or a colleague was here
                     return status
+                server.stop_voter(chosen.id, chosen.host, disables=False)
             if not found:
                 keys.replace_at_once()
                 uploads.upload(chosen.host, None, [machines.Delivery.of(chosen)])

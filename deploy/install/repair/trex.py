@@ -76,7 +76,7 @@ class Status:
     voting: frozenset[int]
     """The voters that respond, and run on the disk that has the vote."""
     learners: frozenset[int]
-    """The voters that respond, but run on a new disk."""
+    """The voters that respond, but run on a new disk or are dormant."""
     may_stop: frozenset[int]
     error: str
 
@@ -88,7 +88,8 @@ def status(config: Path | None = None) -> Status:
     informed = [row for row in answers if row["eras"]]
     seats = max(informed, key=lambda row: row["fixed"])["eras"]["now"]["seats"] if informed else []
     disks = {(seat["id"], seat["incarnation"]) for seat in seats}
-    voting = {row["voter"] for row in answers if (row["voter"], row["incarnation"]) in disks}
+    awake = (row for row in answers if not row["dormancy"])
+    voting = {row["voter"] for row in awake if (row["voter"], row["incarnation"]) in disks}
     may_stop = {row["voter"] for row in answers if row["may_stop"]}
     # A leader's `may_stop` is stricter, but it hands leadership over when systemd stops it.
     if may_stop & {row["voter"] for row in answers if not row["problems"]}:

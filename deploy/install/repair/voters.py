@@ -88,6 +88,7 @@ def replace_voter(number: int, asked: str | None, *, asks: bool) -> None:
     say(f"Voter {number} runs on {new.host}.")
     if plan.is_move:
         to_do(f"Add {new.host} to your monitoring, in place of the old machine.")
+        to_do(f"Update your offline copy of {files.CLUSTER}.")
         to_do(
             "If the old machine was stolen, the thief has this voter's keys. Follow "
             "docs/security.md#respond-to-stolen-credentials."
@@ -191,7 +192,6 @@ def add_voters(hosts: Sequence[str], *, asks: bool) -> None:
     for host in hosts:
         files.drop_plan(f"add-{host}")
     to_do(f"Add {', '.join(hosts)} to your monitoring.")
-    to_do(f"Update your offline copy of {files.CLUSTER}.")
     _finish_change(draft)
 
 
@@ -248,6 +248,7 @@ def remove_voters(numbers: Sequence[int], *, asks: bool) -> None:
 
 
 def _finish_change(cluster: ClusterFile) -> None:
+    to_do(f"Update your offline copy of {files.CLUSTER}.")
     if (count := len(cluster.voters)) % 2 == 0:
         to_do(f"Add or remove a voter: {count} voters tolerate no more failures than {count - 1}.")
     sending.send_everywhere(cluster)
