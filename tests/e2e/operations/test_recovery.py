@@ -160,6 +160,15 @@ async def test_two_survivors_of_five_are_put_together(tmp_path: Path):
     assert missing(ledger, kept) == {}
 
 
+def test_a_cluster_that_has_never_revoked_anything_is_recovered_from_a_backup(tmp_path: Path):
+    with LocalCluster(tmp_path, 1) as cluster:
+        run = partial(run_block, cwd=tmp_path, PATH=PATH, **cluster.environment)
+        cluster.start_voters()
+        run(f"trex config put colour green --deadline {SOON_S}\n{BACKUP}")
+        kill_all([cluster.voter(1)])
+        assert "Voter 1 is dormant" in run(f"rm -r voter-1\n{by_hand.RECOVER_FROM_BACKUP}")
+
+
 @pytest.mark.full
 def test_a_lost_majority_is_recovered_by_hand(tmp_path: Path):
     with LocalCluster(tmp_path, 3) as cluster:

@@ -8,7 +8,7 @@ from tests.e2e.runbooks.operating import blocks_in, quoted_in, section
 
 (BACKUP,) = blocks_in(section("recovery.md", "Make a backup"))
 _RECOVERING = section("recovery.md", "Recover by hand")
-RECOVER, ADD_MAJORITY = blocks_in(_RECOVERING)[:2]
+RECOVER, RECOVER_FROM_BACKUP, ADD_MAJORITY = blocks_in(_RECOVERING)[:3]
 (_SALVAGE,) = re.findall(r"`(trex-voter salvage [^`]+)`", _RECOVERING)
 _CREATING = section("recovery.md", "Create a new cluster by hand")
 INIT, _FORMAT = blocks_in(_CREATING)
