@@ -41,7 +41,7 @@ class Site(Here):
         await self.until(lambda: all(each.replica.applied >= slot for each in voters))
 
     async def recover(self, voter, *seeds, revoked=None, accept_loss=True, **options):
-        wanted = in_place.Wanted(seeds, {}, revoked, accept_loss=accept_loss, **options)
+        wanted = in_place.Wanted(seeds, revoked, accept_loss=accept_loss, **options)
         held = folder(self.cluster, voter_name(voter))
         paths = directories(self.path(voter))
         return await asyncio.to_thread(in_place.recover, self.cluster, voter, paths, held, wanted)
