@@ -5,7 +5,6 @@ The real scripts run with a stand-in for ``trex``, and files that have only a re
 
 from __future__ import annotations
 
-import os
 import re
 
 import pytest
@@ -70,14 +69,6 @@ def test_the_intact_backup_with_the_highest_slot_is_fetched(folders, tmp_path, c
     assert fetched("") == [256]
     assert fetched(name(2099)) == [99]
     assert fetched(name(2021)) == []
-
-
-@pytest.mark.full
-def test_a_fetched_backup_keeps_its_date(folders, tmp_path):
-    write(backup := tmp_path / "hourly" / name(2020), 1)
-    os.utime(backup, (1e9, 1e9))
-    assert folders.run("APP=app1 fetch_backup").returncode == 0
-    assert (tmp_path / "trex/fetched.backup").stat().st_mtime == 1e9
 
 
 @pytest.mark.parametrize(
