@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import msgspec
 import pytest
 
@@ -60,7 +62,9 @@ async def test_a_voter_that_runs_without_a_vote_can_give_the_backup():
         fake.slot = SLOT
         credentials = Credentials(folder(fake.config), CLUSTER_ID)
         async with server, open_driver(fake.config, folder(fake.config)) as driver:
-            data = await backup.take(driver, credentials, 2, 30)
-            assert decode_seed("it", data).snapshot.slot == SLOT
+            began_ms = time.time_ns() // 1_000_000
+            seed = decode_seed("it", await backup.take(driver, credentials, 2, 30))
+            assert seed.snapshot.slot == SLOT
+            assert began_ms <= seed.tail.time_ms <= time.time() * 1000
             with pytest.raises(ConfigError, match=r"no voter 9\. The known voters are 1, 2, 3"):
                 await backup.take(driver, credentials, 9, 30)

@@ -11,6 +11,7 @@ from tests.core.test_dormancy import HIGH, LOW, OLD, blank, changed, dormant, ra
 from tests.helpers.outside import mark_of
 from trex_paxos.core.access import REVOKED_KEY, revoked_in
 from trex_paxos.core.access.outside import RULE_PREFIX, OutsideRules, rule_keys_in, rule_text
+from trex_paxos.core.chain import chain_run
 from trex_paxos.core.eras import GENERATION_SLOTS, generation_of, is_dormant
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.calls import ServiceRaise, encode_request
@@ -53,8 +54,8 @@ def seed(voter, slot=100, eras=OLD, accepted=(), state=EMPTY, **tail):
     return Seed(str(voter), snapshot, SeedTail(CLUSTER, "", voter, 10 + voter, last, runs, **tail))
 
 
-def recovered_disk(voter, data):
-    return seed(voter, LOW, recovery_eras(LOW, data, *seats(voter)))
+def recovered_disk(voter, data, **tail):
+    return seed(voter, LOW, recovery_eras(LOW, data, *seats(voter)), **tail)
 
 
 def test_each_voter_and_each_repeat_gets_a_generation_above_all_known_slots():
@@ -105,6 +106,43 @@ def test_the_silent_voters_are_asked_in_turn():
 def test_the_data_that_reaches_furthest_wins(own, seeds, go_back, name, had):
     sources = sources_of(own, seeds, go_back=go_back)
     assert (sources.merged.newest.name, sources.had) == (name, had)
+
+
+def backup_after(disk, count, **tail):
+    """A backup whose log has ``count`` no-ops after the snapshot of ``disk``."""
+    base = disk.snapshot
+    chain = (base.chain, *chain_run(base.chain, base.slot + 1, (NOOP,) * count))[-1]
+    backup = seed(0, base.slot + count, **tail)
+    return replace(backup, snapshot=replace(backup.snapshot, chain=chain))
+
+
+@pytest.mark.parametrize(("count", "name"), [(0, "1"), (1, "1"), (3, "1"), (4, "0")])
+def test_a_backup_that_the_disks_contain_does_not_turn_the_trust_rules_off(count, name):
+    disks = [seed(1, accepted=[101]), seed(2, 90, accepted=[102, 103])]
+    sources = sources_of(None, [backup_after(disks[0], count), *disks])
+    assert (sources.merged.newest.name, sources.had) == (name, 100 + max(count, 3))
+    assert sources.may_lack_shut_outs == (name == "0") and len(sources.seeds) == 3
+
+
+def test_a_backup_wins_over_other_values_that_a_disk_has_only_accepted():
+    sources = sources_of(seed(1, accepted=[101, 102]), [seed(0, 101)])
+    assert (sources.merged.newest.name, sources.fixed) == ("0", 101)
+
+
+@pytest.mark.parametrize(
+    ("own", "seeds", "go_back", "time_ms"),
+    [
+        (seed(1), [seed(0, 90, time_ms=5)], False, 0),
+        (seed(1, time_ms=3), [seed(0, 90, time_ms=9)], False, 3),
+        (seed(1, time_ms=3), [seed(0, time_ms=5)], False, 5),
+        (seed(1, time_ms=3), [seed(2, 90, accepted=[101])], False, 3),
+        (seed(1, time_ms=9), [seed(0, 90, time_ms=5)], True, 5),
+        (recovered_disk(1, 100, time_ms=9), [], False, 0),
+        (recovered_disk(1, 100, time_ms=9), [seed(0, time_ms=5)], False, 5),
+    ],
+)
+def test_the_time_is_that_of_the_chosen_data(own, seeds, go_back, time_ms):
+    assert sources_of(own, seeds, go_back=go_back).time_ms == time_ms
 
 
 def test_sources_that_are_not_chosen_still_count():

@@ -289,6 +289,7 @@ def test_a_seed_without_the_newer_fields_has_the_bytes_and_the_version_of_older_
     assert end_of(SeedTail(fixed=(b"v",))).endswith(b"TxSeed\0\2"), "older ones would drop them"
     assert end_of(SeedTail(machine="machine"))[0] == 0x99, "nine fields, as older ones write"
     assert end_of(SeedTail(machine="machine", results={"code": b"c"})).endswith(b"TxSeed\0\1")
+    assert end_of(SeedTail(time_ms=5)).endswith(b"TxSeed\0\1"), "older ones ignore the time"
 
 
 @pytest.mark.parametrize(
