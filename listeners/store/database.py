@@ -362,6 +362,14 @@ class Store:
         loaded, self._loaded = self._loaded, None
         return loaded
 
+    def time_ms(self) -> int:
+        """When the newest stored slot was proposed; 0 if ``commits`` lacks it. A few slots have no
+        time, and that of a slot just before them is taken instead."""
+        newest = "SELECT epoch_ms(arg_max(time, slot)) FROM main.commits WHERE slot > $1 - 100"
+        with translating_errors(self.path):
+            ((time_ms,),) = self._file.rows(newest, self._slot)
+        return time_ms or 0
+
     def write(self, batch: StoreBatch) -> None:
         """Store a batch atomically.
 

@@ -1,6 +1,6 @@
-"""Saves a copy of a store as a single file that plain DuckDB can open.
+"""Copies a store, to save it as a single file that plain DuckDB can open, or to read its state.
 
-This code runs in ``trex sql``, not in a listener. Copying the database file is not enough: the
+This code runs in ``trex``, not in a listener. Copying the database file is not enough: the
 newest rows are only in the write-ahead log, and a checkpoint can rewrite the file at any time. So
 the file and the log are both copied while nothing is writing to them. A running listener pauses its
 writer, and a lock keeps a stopped listener from opening them. The log is then replayed into the
@@ -15,13 +15,22 @@ import os
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from contextlib import (
+    AbstractContextManager,
+    ExitStack,
+    closing,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from pathlib import Path
 from typing import BinaryIO, Final, TypeAlias
 
-from trex_paxos.core.cluster import JournalConfig
+from trex_paxos.core.cluster import ClusterConfig, JournalConfig
 from trex_paxos.listeners.sql.unix_socket import NotListeningError, PauseRequest, paused_store
-from trex_paxos.listeners.store.file import StoreError, finish_copy, lock_of
+from trex_paxos.listeners.store.database import Store
+from trex_paxos.listeners.store.file import MOVE_AWAY, StoreError, finish_copy, lock_of
+from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.space import reserve_beside
 from trex_paxos.runtime.system.durable import DRAFT_SUFFIX, move_whole, sync_path, write_whole
 from trex_paxos.runtime.system.paths import exists, is_dir
@@ -29,9 +38,18 @@ from trex_paxos.runtime.system.paths import exists, is_dir
 LOGS: Final = (".wal", ".wal.checkpoint", ".wal.recovery")
 """The suffixes of DuckDB's logs. A crash within a checkpoint leaves the last two."""
 PIECE_BYTES: Final = 4 << 20
+SCRATCH_PREFIX: Final = "trex-store-copy."
 
 Progress: TypeAlias = Callable[[int], AbstractContextManager[Callable[[int], None]]]
 """Takes the bytes to copy, and yields a function that takes the bytes copied so far."""
+
+
+class _NoSpaceError(StoreError):
+    """The copy does not fit on a disk. ``why`` says so without advice."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__(f"{why}. Free some space, or save to another disk")
+        self.why: Final = why
 
 
 def save_store(
@@ -55,19 +73,7 @@ def save_store(
     prefix = f"{target.name[:50]}.".replace("?", "_")  # DuckDB takes that for a URL's query
     with tempfile.TemporaryDirectory(DRAFT_SUFFIX, prefix, target.parent) as folder:
         draft = Path(folder).absolute() / store.name
-        with ExitStack() as unchanged:
-            file: BinaryIO
-            try:
-                paused_at = unchanged.enter_context(paused_store(socket, request))
-                file = unchanged.enter_context(store.open("rb"))
-            except NotListeningError:
-                paused_at = None
-                file = unchanged.enter_context(_locked(store, request))
-            logs = (Path(f"{store}{suffix}") for suffix in LOGS)
-            files = [
-                file,
-                *(unchanged.enter_context(log.open("rb")) for log in logs if exists(log)),
-            ]
+        with _unchanged(store, socket, request) as (files, paused_at):
             _copy(files, draft.parent, journal, progress)
         slot = finish_copy(draft, store)
         if paused_at is not None and slot != paused_at:
@@ -81,6 +87,99 @@ def save_store(
             )
         _name(draft, target)
     return slot
+
+
+def read_copy(
+    store: Path, socket: Path, cluster: ClusterConfig, name: str, deadline_s: float
+) -> tuple[Stored | None, int]:
+    """The state in the ``store`` of listener ``name``, which may be running at ``socket``, and
+    :meth:`Store.time_ms`. The store may be the last copy of the data, so only a temporary copy is
+    opened. That lies beside the store if it fits there, and otherwise in the system's temporary
+    directory. Raises :class:`StoreError`, ``SqlError`` or ``OSError``."""
+    request = PauseRequest(int(deadline_s * 1000), read="stale", needs_history=False)
+    reasons = []
+    for place in _places_for(store):
+        with ExitStack() as stack:
+            try:
+                folder = stack.enter_context(_scratch(place))
+            except OSError as error:
+                reasons.append(f"{place} cannot be written: {error.strerror}")
+                continue
+            try:
+                with _unchanged(store, socket, request) as (files, _):
+                    _copy(files, folder, cluster.journal, lambda _: nullcontext(lambda _: None))
+            except _NoSpaceError as error:
+                reasons.append(error.why)
+                continue
+            return _state_in(folder / store.name, store, cluster, name)
+    raise StoreError(
+        f"there is no room for a temporary copy of {store}: {'; '.join(reasons)}. Free some "
+        "space, or set TMPDIR to a directory on another disk"
+    )
+
+
+def _places_for(store: Path) -> Iterator[Path]:
+    yield store.parent
+    with suppress(FileNotFoundError):  # no temporary directory can be written
+        yield Path(tempfile.gettempdir())
+
+
+@contextmanager
+def _scratch(place: Path) -> Iterator[Path]:
+    """A temporary directory in ``place``, which is locked during the block. Those without a lock
+    are from commands that were killed. They are deleted, or repeated attempts would fill the disk.
+    """
+    for left in place.glob(f"{SCRATCH_PREFIX}*{DRAFT_SUFFIX}"):
+        with suppress(OSError), _holding(left):
+            shutil.rmtree(left)
+    with (
+        tempfile.TemporaryDirectory(
+            DRAFT_SUFFIX, SCRATCH_PREFIX, place, ignore_cleanup_errors=True
+        ) as folder,
+        _holding(Path(folder)),
+    ):
+        yield Path(folder).absolute()
+
+
+@contextmanager
+def _holding(folder: Path) -> Iterator[None]:
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _state_in(
+    copy: Path, original: Path, cluster: ClusterConfig, name: str
+) -> tuple[Stored | None, int]:
+    try:
+        with closing(Store.open(copy, cluster.cluster_id_bytes, name)) as opened:
+            return opened.load(), opened.time_ms()
+    except StoreError as error:
+        # That advice is for a listener whose cluster still has the data.
+        why = str(error).removesuffix(f" {MOVE_AWAY}")
+        raise StoreError(why.replace(str(copy), f"the copy of {original}")) from error
+
+
+@contextmanager
+def _unchanged(
+    store: Path, socket: Path, request: PauseRequest
+) -> Iterator[tuple[list[BinaryIO], int | None]]:
+    """The files of ``store``, which nothing writes during the block, and the slot at which its
+    listener has paused (None if the listener is stopped)."""
+    with ExitStack() as stack:
+        file: BinaryIO
+        try:
+            paused_at = stack.enter_context(paused_store(socket, request))
+            file = stack.enter_context(store.open("rb"))
+        except NotListeningError:
+            paused_at = None
+            file = stack.enter_context(_locked(store, request))
+        logs = (Path(f"{store}{suffix}") for suffix in LOGS)
+        opened = (stack.enter_context(log.open("rb")) for log in logs if exists(log))
+        yield [file, *opened], paused_at
 
 
 @contextmanager
@@ -131,10 +230,10 @@ def _copy(files: list[BinaryIO], folder: Path, journal: JournalConfig, progress:
 def _check_space(folder: Path, needed_bytes: int, reserve_bytes: int) -> None:
     usage = shutil.disk_usage(folder)
     if usage.total and usage.free < needed_bytes + reserve_bytes:  # some disks report no size
-        raise StoreError(
+        raise _NoSpaceError(
             f"the disk of {folder} has {usage.free >> 20} MiB free. The copy needs "
             f"{math.ceil(needed_bytes / (1 << 20))} MiB, and must leave {reserve_bytes >> 20} MiB, "
-            "which a voter there may need. Free some space, or save to another disk"
+            "which a voter there may need"
         )
 
 

@@ -65,13 +65,13 @@ class Storage:
                 "program or over HTTP: read=stale)"
             )
 
-    async def pause(self, during: Callable[[int], Awaitable[None]]) -> None:
+    async def pause(self, during: Callable[[int], Awaitable[None]], *, needs_history: bool) -> None:
         """Leave the store's files as they are while ``during`` is awaited with the stored slot.
-        Raises :class:`SqlUnavailableError` if they are incomplete, or if the pause was cut short.
-        """
+        Raises :class:`SqlUnavailableError` if the pause was cut short or, with ``needs_history``,
+        if the history is incomplete."""
 
         async def if_complete() -> None:
-            if self.store.filled is not None:
+            if needs_history and self.store.filled is not None:
                 raise SqlUnavailableError(
                     "the store is still backfilling its history: it has reached slot "
                     f"{self.store.filled} of {self.store.slot}. Try again after the listener logs "

@@ -9,6 +9,7 @@ import errno
 import functools
 import inspect
 import os
+import signal
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -582,6 +583,22 @@ ListenerDirectory = Annotated[
     Path | None,
     typer.Option("--dir", envvar="TREX_LISTENER_DIR", help="The listener's directory."),
 ]
+
+
+@contextmanager
+def signals_as_interrupts() -> Iterator[None]:
+    """Treat SIGTERM and SIGHUP like Ctrl-C during the block, so that they too remove a partial copy
+    of a store. Under nohup, a hang-up stays ignored."""
+    before = {
+        number: signal.signal(number, signal.default_int_handler)
+        for number in (signal.SIGTERM, signal.SIGHUP)
+        if signal.getsignal(number) != signal.SIG_IGN
+    }
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
 
 
 def listener_sockets(base: Path) -> list[Path]:

@@ -25,6 +25,7 @@ from trex_paxos.cli.common import (
     on_cluster,
     reports_errors,
     show,
+    signals_as_interrupts,
 )
 lazy from trex_paxos.admin import backup
 lazy from trex_paxos.cli.edits import refusals
@@ -69,7 +70,8 @@ def save(
             "--from-listener",
             envvar="TREX_FROM_LISTENER",
             metavar="NAME",
-            help="Back up the DuckDB file of this stopped listener, if no voter is left.",
+            help="Back up the state of this listener, if no voter is left. It may be running. Its "
+            "store is copied temporarily, beside itself or else into TMPDIR.",
         ),
     ] = None,
     directory: ListenerDirectory = None,
@@ -128,7 +130,8 @@ def _save(
                 "FILE` on its machine",
             )
     else:
-        data = backup.take_stored(cluster, directory or base / stored, stored)
+        with signals_as_interrupts():
+            data = backup.take_stored(cluster, directory or base / stored, stored, call.deadline_s)
     try:
         found = backup.contents(file, data)
     except SnapshotError as error:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Final, Literal
@@ -23,6 +22,7 @@ from trex_paxos.cli.common import (
     listener_socket,
     listener_sockets,
     on_cluster,
+    signals_as_interrupts,
 )
 lazy from trex_paxos.cli import tables
 lazy from trex_paxos.cli.edits import progress_bar
@@ -118,19 +118,11 @@ def sql(
 
 def _save(call: Call, socket: Path, target: Path, request: PauseRequest) -> None:
     store, progress = socket.with_name(STORE_FILE), partial(progress_bar, what="copying")
-    # These signals must remove the partial copy too. Under nohup, a hang-up stays ignored.
-    before = {
-        number: signal.signal(number, signal.default_int_handler)
-        for number in (signal.SIGTERM, signal.SIGHUP)
-        if signal.getsignal(number) != signal.SIG_IGN
-    }
     try:
-        slot = save_store(store, socket, target, request, _journal_of(call, socket), progress)
+        with signals_as_interrupts():
+            slot = save_store(store, socket, target, request, _journal_of(call, socket), progress)
     except StoreError as error:
         end(REFUSED, str(error))
-    finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)
     row = {"file": str(target), "slot": slot, "bytes": target.stat().st_size}
     tables.show([row], call.as_json, "", verbatim=True)
 
