@@ -72,6 +72,11 @@ class Differences:
         """The hashes that were heard last, and the replica's slot at that time."""
         self._conclude()
 
+    @property
+    def is_other_history(self) -> bool:
+        """True if the difference is that the voters' log does not contain the replica's slots."""
+        return self._is_other_history
+
     def hear(self, agreed: Fingerprints | None) -> None:
         """Compare the replica with ``agreed``, the voters' hashes in a heartbeat. May capture the
         machine's state, for :meth:`run` to hash."""

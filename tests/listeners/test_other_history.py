@@ -13,6 +13,7 @@ from trex_paxos.agent.following import ListenerThread
 from trex_paxos.agent.reading import read_settings
 from trex_paxos.core.wire.messages import CatchupEntries, CatchupRequest
 from trex_paxos.listeners import DeadlineError, ListenerOptions, NotReadyError
+from trex_paxos.listeners.__main__ import _status_line
 from trex_paxos.listeners.following import history_check
 
 __all__ = ["backbone"]
@@ -76,6 +77,7 @@ async def test_data_of_another_history_is_not_served(backbone, tmp_path, slots, 
     async with restarted_after_formatting(backbone, store, slots, prepare=prepare) as listener:
         agent._listener = listener
         await backbone.until(lambda: listener.status.differs_since)
+        assert b'"other_history":true' in _status_line(listener, listener.status)
         with pytest.raises(NotReadyError, match="another history"):
             _ = listener.state
         assert agent._dns_view() is None

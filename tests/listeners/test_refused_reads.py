@@ -18,6 +18,7 @@ from trex_paxos import open_listener_blocking
 from trex_paxos.core.metadata.commands import MemberJoin
 from trex_paxos.core.monitoring.comparison import ListenerComparison
 from trex_paxos.listeners import DeadlineError, NotReadyError, Progress
+from trex_paxos.listeners.__main__ import _status_line
 from trex_paxos.listeners.blocking import BlockingListener
 from trex_paxos.listeners.following.progress import Readiness
 from trex_paxos.listeners.listener import replica_of
@@ -180,6 +181,7 @@ async def test_a_diverged_listener_keeps_only_sql_status_and_last_known(
                 answer = await http.get(path)
                 assert (answer.status_code, answer.json()["error"]) == (503, "not_ready")
             assert listener.status.differs_since == slot
+            assert b'"other_history":false' in _status_line(listener, listener.status)
             assert listener.last_known().pick("key").id == "a"
             assert ("flag",) in (await listener.sql(KEYS)).rows
 

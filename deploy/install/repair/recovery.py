@@ -181,6 +181,7 @@ class _Recovery:
         found = [(voter, seed) for voter in disks if (seed := self._salvage(voter, directory))]
         chosen = self._choose(found, status)
         seeds = [*self._given, *(seed for _, seed in found), *backups.newest(directory)]
+        seeds += backups.of_listeners(directory, seeds)
         if not seeds:
             raise RepairError("No voter has any data. Name a backup: restore_backup FILE")
 
