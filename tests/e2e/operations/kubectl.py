@@ -108,9 +108,10 @@ class Kubectl:
                 shutil.rmtree(self.objects / name, ignore_errors=True)
             case ["delete", "pod", "-l", "app=trex,part=voter", *_]:
                 self.recreate_voters()
-            case ["delete", "pod", "-l", "app=trex,part in (listener,admin)"]:
-                self.cluster.pods[LISTENER].kill()
-                self.cluster.start(LISTENER)
+            case ["delete", "pod", "-l", "app=trex,part in (listener,permanent-listener,admin)"]:
+                for pod in (LISTENER, pods.PERMANENT):
+                    self.cluster.pods[pod].kill()
+                    self.cluster.start(pod)
                 self.cluster.create(pods.ADMIN)
             case ["rollout", "status", target, *_] | ["delete", target, *_]:
                 assert target == f"deploy/{READER}", words
@@ -124,7 +125,10 @@ class Kubectl:
         options, command = words[: words.index("--")], words[words.index("--") + 1 :]
         redirect = "" if "-i" in options else " < /dev/null"
         if options[0].startswith("deploy/"):
-            return shlex.join(self.cluster.inside(options[0].partition("/")[2], command)) + redirect
+            pod, name = options[0].partition("/")[2], options[-1] if "-c" in options else ""
+            if pod not in self.cluster.addresses:
+                return "echo 'deployment not found' >&2; exit 1"
+            return shlex.join(self.cluster.inside(pod, command, name=name)) + redirect
         pod, *container = (each for each in options if each != "-i")
         if container == ["-c", "voter"] and self.cluster.pods[pod].running:
             return shlex.join(self.cluster.inside(pod, command)) + redirect

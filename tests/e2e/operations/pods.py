@@ -23,6 +23,7 @@ BIN = ROOT / ".venv" / "bin"
 DEADLINE_S = 120
 PODS = ("trex-0", "trex-1", "trex-2")
 LISTENER, ADMIN = "trex-listener", "trex-admin"
+PERMANENT = "trex-permanent-listener"
 READER, READER_FILE = "trex-backup-reader", ROOT / "deploy" / "backup" / "reader.yaml"
 IN_ADMIN_POD = "kubectl -n trex exec deploy/trex-admin -- "
 GUIDE = ROOT / "docs" / "kubernetes.md"
@@ -55,8 +56,8 @@ def manifest(kind, name):
 def spec_of(pod):
     if pod == READER:
         return documents(READER_FILE)[0]["spec"]["template"]["spec"]
-    if pod == ADMIN:
-        return manifest("Deployment", ADMIN)["spec"]["template"]["spec"]
+    if pod in (ADMIN, PERMANENT):
+        return manifest("Deployment", pod)["spec"]["template"]["spec"]
     owner = manifest("DaemonSet", pod) if pod == LISTENER else manifest("StatefulSet", "trex")
     return owner["spec"]["template"]["spec"]
 
@@ -130,10 +131,11 @@ class Cluster:
         self.hosts.write_text("127.0.0.1 localhost\n" + "".join(lines))
         self.hosts.chmod(0o644)
 
-    def inside(self, pod: str, command: list[str] | None = None, kind: str = "containers"):
-        """What runs a container of ``pod``, or ``command`` in it."""
+    def inside(self, pod: str, command: list[str] | None = None, kind: str = "containers", name=""):
+        """What runs the container ``name`` of ``pod``, by default its first, or ``command`` in
+        it."""
         spec, root = spec_of(pod), self.place / "root"
-        (container,) = spec[kind]
+        container = next(each for each in spec[kind] if name in ("", each["name"]))
         assert container["securityContext"]["readOnlyRootFilesystem"]
         script = [f"mount -t tmpfs -o mode=755 root {root}; cd {root}; umask 022"]
         script += ["mkdir -p etc/trex tmp var/lib/trex dev proc; touch etc/hosts"]

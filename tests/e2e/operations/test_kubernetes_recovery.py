@@ -10,10 +10,12 @@ import time
 import kubernetes_validate
 import pytest
 
+from tests.deploy.test_listeners_as_seeds import of_another_history
 from tests.e2e.operations.kubectl import Kubectl
 from tests.e2e.operations.pods import (
     DEADLINE_S,
     LISTENER,
+    PERMANENT,
     PODS,
     READER,
     READER_FILE,
@@ -183,13 +185,55 @@ def test_a_listener_follows_the_restore_of_a_backup_and_no_fencing_token_repeats
     assert "0.14.0 or earlier is unfinished" in refusal(kubectl, restore)
     unfinished.rmdir()
 
-    succeed(kubectl, restore, typed="LOST\n")
+    output = succeed(kubectl, restore, typed="LOST\n")
+    assert "without the permanent listener" in output.partition("Type LOST")[0]
     assert keys(kubectl) == {"colour": "blue"} and token(kubectl) > before
     assert files_in(pods.place / "objects/trex-voter-1") != old_keys
     admin(kubectl, "trex config put colour white")
     until(lambda: colour_at_the_listener(kubectl) == "white", DEADLINE_S)
     assert WORKS in refusal(kubectl, f"{restore} --accept-loss")
     assert keys(kubectl) == {"colour": "white"}
+
+
+@pytest.mark.e2e
+@pytest.mark.full
+@pytest.mark.timeout(1800)
+def test_the_permanent_listener_has_the_writes_since_the_backup(kubectl):
+    pods = kubectl.cluster
+    pods.start(PERMANENT)
+    pods.until_ready(PERMANENT)
+    pods.pods[PERMANENT].kill()
+    pods.start(PERMANENT)  # the kubelet mounts its volume again
+    hourly = save_hourly(kubectl)
+    admin(kubectl, "trex config put colour red")
+    (directory,) = pods.place.glob(f"claims/{PERMANENT}/*")
+    read = f"trex sql --dir {directory.name} --read linearizable 'FROM config'"
+    pods.until_ready(PERMANENT)
+    assert "red" in pods.execute(PATIENT + read, PERMANENT)
+    lose(kubectl, *PODS)
+
+    def before_the_question():
+        shown, question, _ = refusal(kubectl, SURVIVORS, typed="no\n").partition("Type LOST")
+        assert question, shown
+        return shown
+
+    assert "comes from sent/listener.seed" in before_the_question()
+    assert pods.pods[PERMANENT].running
+    pods.pods[PERMANENT].kill()
+    (directory / "status.json").write_text('{"differs_since":3,"other_history":false}')
+    shown = before_the_question()
+    assert "reports other results" in shown and f"comes from sent/{HOURLY}" in shown
+
+    (directory / "status.json").write_text('{"differs_since":3,"other_history":true}')
+    (directory / "contradiction.json").touch()
+    intact = hourly.read_bytes()
+    hourly.write_bytes(of_another_history(intact))
+    shown = before_the_question()
+    assert "Leaving out the permanent listener" in shown and f"comes from sent/{HOURLY}" in shown
+
+    hourly.write_bytes(intact)
+    assert "It has the writes up to" in succeed(kubectl, SURVIVORS, typed="LOST\n")
+    assert keys(kubectl) == {"colour": "red"}
 
 
 @pytest.mark.e2e
@@ -228,12 +272,15 @@ def test_a_snapshot_survives_a_corrupt_journal_and_a_colleague_takes_the_volumes
 def test_a_stolen_authority_is_replaced(kubectl):
     pods = kubectl.cluster
     pods.start(LISTENER)
+    pods.start(PERMANENT)
+    pods.until_ready(PERMANENT)
     before, backup = token(kubectl), save_hourly(kubectl)
     _, switch_over, restart = STOLEN.splitlines()
     kill_after(kubectl, "replace -f")
     assert kubectl.run(f"BACKUP={backup}\n{STOLEN}")[0] == -9
     succeed(kubectl, f"{switch_over}\n{restart}")
     assert token(kubectl) > before and colour_at_the_listener(kubectl) == "green"
+    pods.until_ready(PERMANENT)
     pods.follow("cmp objects/trex-admin/ca.pem k8s/authority/ca.pem")
 
     admin(kubectl, "trex config put colour blue")
