@@ -12,7 +12,7 @@ _SEEDS = "deploy/test_listeners_as_seeds.py::test_"
 
 MUTANTS = (
     one(
-        "seeds-covered-backup-wins",
+        "rescue-covered-backup-wins",
         "a backup that the disks contain leaves the trust rules on",
         _RECOVERY,
         "merge(_without_covered(others))",
@@ -20,7 +20,7 @@ MUTANTS = (
         _CORE + "a_backup_that_the_disks_contain_does_not_turn_the_trust_rules_off",
     ),
     one(
-        "seeds-covered-by-slot-alone",
+        "rescue-covered-by-slot-alone",
         "a committed value wins over another one that a disk has only accepted",
         _RECOVERY,
         "(seed.slot, seed.snapshot.chain) not in covered",
@@ -28,7 +28,7 @@ MUTANTS = (
         _CORE + "a_backup_wins_over_other_values_that_a_disk_has_only_accepted",
     ),
     one(
-        "seeds-time-of-other-data",
+        "rescue-time-of-other-data",
         "the time that a recovery shows is that of the data that it keeps",
         _RECOVERY,
         "_end_of(merge([seed])) == self.had",
@@ -36,7 +36,7 @@ MUTANTS = (
         _CORE + "the_time_is_that_of_the_chosen_data",
     ),
     one(
-        "seeds-original-store-is-opened",
+        "rescue-original-store-is-opened",
         "only a copy of a listener's store is opened",
         _SAVING,
         "_state_in(folder / store.name, store,",
@@ -44,7 +44,7 @@ MUTANTS = (
         _COPY + "only_a_copy_is_opened_and_the_backup_has_the_time_of_its_last_write",
     ),
     one(
-        "seeds-need-the-history",
+        "rescue-need-the-history",
         "a listener can be saved while it backfills",
         _SAVING,
         "needs_history=False",
@@ -52,7 +52,7 @@ MUTANTS = (
         _COPY + "a_running_listener_is_saved_even_while_it_backfills",
     ),
     one(
-        "seeds-copy-fills-the-disk",
+        "rescue-copy-fills-the-disk",
         "the copy of a store leaves a voter's reserve free",
         _SAVING,
         "usage.free < needed_bytes + reserve_bytes",
@@ -60,7 +60,7 @@ MUTANTS = (
         _COPY + "the_copy_fills_no_disk",
     ),
     one(
-        "seeds-killed-copies-stay",
+        "rescue-killed-copies-stay",
         "the copies of killed commands do not add up",
         _SAVING,
         "shutil.rmtree(left)",
@@ -68,7 +68,7 @@ MUTANTS = (
         _COPY + "the_copy_of_a_killed_command_is_deleted_but_not_that_of_a_running_one",
     ),
     one(
-        "seeds-from-a-stolen-machine",
+        "rescue-from-a-stolen-machine",
         "a machine that is not on the list supplies no data",
         _BACKUPS,
         'app if any(each.host == app for each in machines.read()) else ""',
@@ -76,7 +76,7 @@ MUTANTS = (
         _SEEDS + "a_machine_that_was_taken_off_the_list_is_not_asked",
     ),
     one(
-        "seeds-with-other-results",
+        "rescue-with-other-results",
         "a listener that reports other results is left out",
         _BACKUPS,
         "if has_other_results:",
@@ -84,7 +84,7 @@ MUTANTS = (
         _SEEDS + "a_listener_with_other_results_is_left_out",
     ),
     one(
-        "seeds-without-the-only-copy",
+        "rescue-without-the-only-copy",
         "a listener whose voters were rebuilt is not left out",
         _FOLLOWERS,
         ' and not status.get("other_history")',
@@ -92,7 +92,7 @@ MUTANTS = (
         _SEEDS + "a_listener_whose_voters_were_rebuilt_is_taken",
     ),
     one(
-        "seeds-that-block-the-recovery",
+        "rescue-that-block-the-recovery",
         "a listener that cannot be merged does not block a recovery",
         _BACKUPS,
         "_fitting(saved, others) if saved else []",

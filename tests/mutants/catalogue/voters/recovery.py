@@ -117,8 +117,8 @@ MUTANTS = (
         "backup-does-not-name-its-machine",
         "a user's state that looks like metadata is still the user's",
         BACKUP,
-        "driver.cluster.name, machine=name)",
-        "driver.cluster.name)",
+        "machine=name, time_ms=began_ms)",
+        "time_ms=began_ms)",
         "admin/test_restore_machines.py::test_a_backup_of_a_machine_is_restored_without_being_understood[Lookalike]",
     ),
     one(
