@@ -33,7 +33,7 @@ from trex_paxos.listeners.store.file import MOVE_AWAY, StoreError, finish_copy, 
 from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.space import reserve_beside
 from trex_paxos.runtime.system.durable import DRAFT_SUFFIX, move_whole, sync_path, write_whole
-from trex_paxos.runtime.system.paths import exists, is_dir
+from trex_paxos.runtime.system.paths import exists, is_dir, matching
 
 LOGS: Final = (".wal", ".wal.checkpoint", ".wal.recovery")
 """The suffixes of DuckDB's logs. A crash within a checkpoint leaves the last two."""
@@ -129,7 +129,7 @@ def _scratch(place: Path) -> Iterator[Path]:
     """A temporary directory in ``place``, which is locked during the block. Those without a lock
     are from commands that were killed. They are deleted, or repeated attempts would fill the disk.
     """
-    for left in place.glob(f"{SCRATCH_PREFIX}*{DRAFT_SUFFIX}"):
+    for left in matching(place, f"{SCRATCH_PREFIX}*{DRAFT_SUFFIX}"):
         with suppress(OSError), _holding(left):
             shutil.rmtree(left)
     with (

@@ -50,6 +50,7 @@ MUTANTS = (
         "needs_history=False",
         "needs_history=True",
         _COPY + "a_running_listener_is_saved_even_while_it_backfills",
+        dies_of="ExceptionGroup",
     ),
     one(
         "rescue-copy-fills-the-disk",
