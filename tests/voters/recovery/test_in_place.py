@@ -83,6 +83,7 @@ async def site(tmp_path):
 
 
 async def test_the_library_wakes_a_recovery_and_a_late_voter_reports_what_it_gave_up(site):
+    committed = site.salvage(1).slot  # the voter may have accepted a later slot
     outcome = await site.recover(1)
     assert outcome.silent == [2, 3] and not outcome.only_backups
     site.wipe(3)
@@ -95,7 +96,7 @@ async def test_the_library_wakes_a_recovery_and_a_late_voter_reports_what_it_gav
     late = site.running[2]
     await site.until(lambda: late.status().given_up)
     (file,) = late.status().given_up
-    assert (file.recovered, file.revoked) == (outcome.data_slot, ("abc",))
+    assert (file.recovered, file.revoked) == (committed, ("abc",))
     assert "kept" in site.keys(2) and "lost" not in site.keys(2)
     (path,) = site.path(2).glob("before-recovery-*")
     assert str(path) == file.file and b"lost" in path.read_bytes()
