@@ -13,7 +13,8 @@ from benchmarks.links.systems import Etcd
 from benchmarks.processes import cpu_s, tree
 
 SETTLE_S = 5
-MEASURED_S = 10
+MEASURED_S = 60
+"""A multiple of the 15 s after which each voter asks the others for their generation."""
 
 
 def idle(voters: int, code: str) -> Figures:

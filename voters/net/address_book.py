@@ -165,6 +165,12 @@ class AddressBook:
                 found.setdefault(place_of(seat), seat)
         return tuple(found.values())
 
+    @property
+    def all(self) -> list[Seat]:
+        """The known addresses of all voters in the log or the cluster file, including this one."""
+        ids = {*self._file, *(voter for voter, _ in self._disks)}
+        return [seat for voter in sorted(ids) for seat in self.where(voter)]
+
     def today(self, seat: Seat, public: dict[int, bytes]) -> Seat:
         """Return ``seat``, which is from the log, with the newest address and key. A new key is
         accepted only if issued by the authority: the key must be in ``public``, the keys in the

@@ -22,6 +22,7 @@ from typing import Final, TypeVar
 
 from trex_paxos.core.access import Holder, why_not_voter
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.generations import Address
 from trex_paxos.core.machine import METADATA
 from trex_paxos.core.paxos.state import CatchupFailed, Event, Learn
 from trex_paxos.core.snapshot import OtherHistoryError, Snapshot, SnapshotError
@@ -46,6 +47,8 @@ from trex_paxos.voters.storage.snapshots import Download, Snapshots
 ANSWER_S_MAX: Final = 5.0
 """Seconds to wait for an archive's answer, or for more of it."""
 WARN_AGAIN_S: Final = 30.0
+_BEYOND_SLOT: Final = 1 << 60
+"""A slot that no cluster reaches."""
 
 _T = TypeVar("_T")
 
@@ -84,6 +87,7 @@ class VoterCatchup:
         self._asked = asyncio.Event()
         self._link: CatchupLink | None = None
         self._linked_voter = 0
+        self._preferred: dict[int, Address] = {}
         self._download: Download | None = None
         self._warned: dict[int, tuple[str, float]] = {}
         self.revoked: frozenset[str] = frozenset()
@@ -96,19 +100,20 @@ class VoterCatchup:
         self._wanted = (voter, first)
         self._asked.set()
 
-    async def has_slots(self, voter: int, first: int) -> bool:
-        """True if the archive of ``voter`` offers the log from slot ``first`` on. That voter is
-        probably down, so this has its own connection, which delays no catch-up, and logs nothing.
-        """
+    def prefer(self, address: Address) -> None:
+        """Send the next request for this voter to ``address``. Otherwise it would go to the first
+        address that answers, where the same voter may run with an old disk."""
+        self._preferred[address.id] = address
+
+    async def look_at(self, address: Address) -> CatchupEntries | None:
+        """The newest slot of the archive at ``address``, without any values; None if that is down
+        or shut. This has its own connection, which delays no catch-up, and logs nothing."""
+        request = CatchupRequest(f"voter {self._identity.sender}", _BEYOND_SLOT)
         with suppress(OSError, FrameError, ConfigError):
-            async with aclosing(await self._open(voter)) as link:
-                name = f"voter {self._identity.sender}"
-                match await _ask(link, CatchupRequest(name, first, bytes_max=1)):
-                    case SnapshotOffer() | CatchupEntries(values=[_, *_]):
-                        return True
-                    case _:
-                        pass
-        return False
+            async with aclosing(await self._open(address.id, [address.archive])) as link:
+                answer = await _ask(link, request)
+                return answer if isinstance(answer, CatchupEntries) else None
+        return None
 
     def revoke(self, serials: frozenset[str]) -> None:
         """Reject everything from holders of these certificates from now on. The certificate is the
@@ -211,14 +216,15 @@ class VoterCatchup:
             log(level, "voter.catchup.failed", peer=voter, first=first, why=why)
 
     async def _connect(self, voter: int) -> CatchupLink:
-        if self._link is None or self._linked_voter != voter:
+        preferred = self._preferred.pop(voter, None)
+        if preferred or self._link is None or self._linked_voter != voter:
             self._hang_up()
-            self._link = await self._open(voter)
+            seats = [preferred] if preferred else self._seats.where(voter)
+            self._link = await self._open(voter, [(each.host, each.archive_port) for each in seats])
             self._linked_voter = voter
         return self._link
 
-    async def _open(self, voter: int) -> CatchupLink:
-        places = [(seat.host, seat.archive_port) for seat in self._seats.where(voter)]
+    async def _open(self, voter: int, places: list[tuple[str, int]]) -> CatchupLink:
         if not places:
             raise ConfigError("its address is not known")
         check = partial(self._why_rejected, voter)

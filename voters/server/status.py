@@ -230,6 +230,7 @@ class StatusReporter:
         self.is_archive_down = False
         self.overflow = Overflow()
         self.given_up: tuple[GivenUp, ...] = ()
+        self.rivals: tuple[str, ...] = ()
         self.certificates: Final = CertificateWatch()
         self._write_error = self._read_error = ""
         """Why the last snapshot failed, and why the last hash of the state failed."""
@@ -456,6 +457,7 @@ class StatusReporter:
             member_troubles=self._replica.member_watch.report().troubles,
             given_up=self.given_up,
             complete=state.fixed + len(unsettled),
+            rivals=self.rivals,
         )
         return shown(status)
 
@@ -537,6 +539,7 @@ class StatusReporter:
             ),
             is_crowded=self._is_crowded(now_s),
             has_late_holders=self._has_late_holders(now_s),
+            rivals=len(self.rivals),
             has_room=state.has_room,
             snapshot_slot=self.snapshot_slot,
             fsync_p50_us=sync_us[0],

@@ -13,25 +13,31 @@ from tests.simulator.replica import Replica
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry
 from trex_paxos.core.dormancy import shown
 from trex_paxos.core.eras import is_dormant
+from trex_paxos.core.generations import Address, Search, former_voters
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.paxos.state import Event, Receive, State, Tick, contiguous
-from trex_paxos.core.recovery import whom_to_ask
 from trex_paxos.core.seed import Seed, SeedTail
 from trex_paxos.core.snapshot import decode_snapshot
+from trex_paxos.core.stream.freshness import NEVER
 from trex_paxos.core.wire.frames import (
     Channel,
     FrameBuffer,
     Identity,
+    decode_catchup,
     decode_reply,
     encode_body,
     frame,
 )
 from trex_paxos.core.wire.messages import (
+    NO_BALLOT,
     AskOther,
+    CatchupEntries,
+    CatchupRequest,
     Kind,
     Outcome,
     OutcomeStatus,
     Seat,
+    SnapshotOffer,
     Status,
     StreamPart,
     StreamRun,
@@ -43,7 +49,7 @@ if TYPE_CHECKING:
     from tests.simulator.world import World
 
 LOOK_TICKS = 20
-"""Stands for the second after which a voter counts as silent, and the next silent one is asked."""
+"""Stands for the second after which a voter counts as silent, and the next looks are due."""
 
 
 def salvage_of(disk: Disk) -> Seed:
@@ -66,7 +72,7 @@ class DormantVoter(AdministeredVoter):
     def _forget(self) -> None:
         super()._forget()
         self._heard: dict[int, int] = {}
-        self._looked_at = 0
+        self._search = Search(Seat(self.address, 0, b"", f"10.0.0.{self.address}", 1, 2, 3))
 
     def _cluster_file(self) -> ClusterConfig:
         """It lists all voters, whoever votes now."""
@@ -89,7 +95,8 @@ class DormantVoter(AdministeredVoter):
         complete = state.fixed + len(
             contiguous(state.accepted, state.fixed + 1, state.last_accepted)
         )
-        return shown(replace(self._status(0), eras=state.eras, complete=complete))
+        rivals = self._search.rivals
+        return shown(replace(self._status(0), eras=state.eras, complete=complete, rivals=rivals))
 
     def step(self, event: Event) -> None:
         """Also notes who is heard, and when a dormancy ends."""
@@ -102,12 +109,40 @@ class DormantVoter(AdministeredVoter):
         tick = self.state.tick
         if isinstance(event, Receive):
             self._heard[event.sender] = tick
-        elif isinstance(event, Tick) and tick % LOOK_TICKS == 0 and self.state.chase is None:
+        elif isinstance(event, Tick) and tick % LOOK_TICKS == 0:
             others = (voter for voter in self.world.voter_ids if voter != self.address)
-            silent = [voter for voter in others if self._heard.get(voter, 0) <= tick - LOOK_TICKS]
-            if voter := whom_to_ask(silent, self._looked_at):
-                self._looked_at = voter
-                self._catch_up(voter, self.state.fixed + 1)
+            silent = [voter for voter in others if not self._hears(voter)]
+            former = former_voters(self.replica.machine.state)
+            now_s = tick / LOOK_TICKS
+            for address in self._search.due(self.state, now_s, self._seats.all, former, silent, 0):
+                self._look_at(address)
+
+    def _hears(self, voter: int) -> bool:
+        """Real voters also greet those with a seat, whatever generation they have."""
+        other = self.world.voters[voter]
+        if other.up and (ours := self.state.eras) and (theirs := other.state.eras):
+            greets = self.address in theirs.now.voters and ours.now.has(voter, other.incarnation)
+            if greets and (voter, self.address) not in self.world.network.cut:
+                return True
+        return self._heard.get(voter, 0) > self.state.tick - LOOK_TICKS
+
+    def _look_at(self, address: Address) -> None:
+        def found(reply: bytes | None, _: object) -> None:
+            frames = FrameBuffer(self.world.cluster_id, Channel.CATCHUP).feed(reply or b"")
+            answer = decode_catchup(frames[0].body) if frames else None
+            end = answer if isinstance(answer, CatchupEntries) else None
+            if self._search.found(self.state, self.state.tick / LOOK_TICKS, address, end):
+                self._catch_up(address.id, self.state.fixed + 1)
+
+        request = frame(self.identity, Channel.CATCHUP, encode_body(CatchupRequest("", 1 << 60)))
+        self.world.call(self, self.world.voters[address.id], request, found, found, self.life)
+
+    def _serve_entries(self, first: int) -> CatchupEntries | SnapshotOffer | AskOther:
+        answer = super()._serve_entries(first)
+        if not isinstance(answer, CatchupEntries):
+            return answer
+        age_ms = NEVER if self.state.leader == NO_BALLOT else 0
+        return replace(answer, age_ms=age_ms, is_dormant=self.is_dormant)
 
     def _role_changed(self, before: State) -> None:
         if self.is_dormant:

@@ -42,7 +42,9 @@ class RecoveryWorld(World):
     observer: History
     voters: dict[int, DormantVoter]
 
-    def __init__(self, seed: int, events: int = 12_000, *, trace: bool = False) -> None:
+    def __init__(
+        self, seed: int, events: int = 12_000, *, trace: bool = False, **changes: object
+    ) -> None:
         rng, usual = Random(f"recoveries {seed}"), draw(seed, events)
         options = replace(
             usual,
@@ -62,7 +64,7 @@ class RecoveryWorld(World):
         )
         self.stopped: set[int] = set()
         """The voters that nobody restarts, until an operator does."""
-        super().__init__(seed, options, voter_type=DormantVoter, trace=trace)
+        super().__init__(seed, replace(options, **changes), voter_type=DormantVoter, trace=trace)
         self.observer.listed = self.voter_ids
         self._waited_s = 0.0
         self._backups: list[Seed] = []

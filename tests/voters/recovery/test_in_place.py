@@ -216,17 +216,17 @@ async def test_the_voter_cannot_start_until_the_recovery_is_written(site, monkey
 
 
 async def test_looking_for_a_recovery_at_a_stopped_voter_logs_nothing(site, monkeypatch, caplog):
-    async def has_slots(voter, first):
-        found = await real(voter, first)
-        answers.append((voter, found))
+    async def look_at(address):
+        found = await real(address)
+        answers.append((address.id, found))
         return found
 
     await site.start(2, 3)
     leader, answers = await site.leader(), []
-    real = leader._catchup.has_slots
-    monkeypatch.setattr(leader._catchup, "has_slots", has_slots)
+    real = leader._catchup.look_at
+    monkeypatch.setattr(leader._catchup, "look_at", look_at)
     with caplog.at_level(logging.INFO, "trex.voter"):
-        await site.until(lambda: answers.count((1, False)) > 2)
+        await site.until(lambda: answers.count((1, None)) > 2)
     assert not [each for each in caplog.records if "catchup" in each.trex_event]
 
 

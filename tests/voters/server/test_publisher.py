@@ -242,6 +242,7 @@ def test_the_hashes_give_way_last_in_a_tip_with_every_field_at_its_largest():
         waits=Waits(MOST, MOST, (MissingVote(0xFFFF, MOST, 1 << 21),) * 6, MOST),
         late_leases=1 << 31,
         has_late_holders=True,
+        rivals=64,
         overload=Overload(MOST, "connections", "n" * 512),
     )
     stream.publisher.tip(WORST_BALLOT, True, digest, lambda most: some_roster().digest(0, most))
