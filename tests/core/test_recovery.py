@@ -29,7 +29,6 @@ from trex_paxos.core.recovery import (
     recovery_slot,
     revoked_by,
     sources_of,
-    whom_to_ask,
     why_no_slot,
     why_not_listed,
     why_not_recover,
@@ -80,11 +79,6 @@ def test_a_forgotten_recovery_must_be_repeated_unless_its_change_is_committed():
     assert not why_outdated(eras, LOW + 23 * LIFE_SLOTS)
     assert "Stop voter 1" in why_outdated(eras, LOW + 25 * LIFE_SLOTS)
     assert not why_outdated(changed(eras, 1, 2, slots=1), LOW + 25 * LIFE_SLOTS)
-
-
-def test_the_silent_voters_are_asked_in_turn():
-    assert [whom_to_ask([5, 2], last) for last in (0, 2, 3, 5)] == [2, 5, 5, 2]
-    assert whom_to_ask([], 2) == 0
 
 
 @pytest.mark.parametrize(
