@@ -167,6 +167,12 @@ def why_not_wake(
             f"{why}, so the dormant recovery of voter {voter} is not needed. Format that voter, "
             f"and run `trex voters replace {voter}`"
         )
+    if rivals := ", ".join(recovered.rivals):
+        return (
+            f"The cluster works, with these voters from before the recovery: {rivals}. Adding "
+            f"voters would make a second cluster. To keep the working one, stop voter {voter}. To "
+            "replace it, stop its voters, and repeat this command after 10 seconds"
+        )
     # It may have been abandoned long ago, and no comparison of data would stop it.
     if goes_back(dormancy_of(recovered)) and not go_back:
         return (
