@@ -185,6 +185,15 @@ groups:
         annotations:
           summary: Voter {{ $labels.instance }} has a corrupt or missing segment in its journal
           description: Check its disk, and run `trex-voter verify` on its machine before you restart it. `trex doctor` says more.
+      - alert: TrexTwoClusters
+        expr: trex_voter_rivals > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: Voter {{ $labels.instance }} finds a second cluster, which has missed a recovery
+          description: The old voters accept writes and grant the same locks. `trex status` lists them. Stop them, unless the recovery was a practice or a mistake.
+          manual: docs/troubleshooting.md#two-clusters-are-running
       - alert: TrexRecoveryLostWrites
         expr: trex_voter_given_up_files > 0
         labels:

@@ -52,6 +52,24 @@ tests:
               description: Check its disk, and run `trex-voter verify` on its machine before you restart it. `trex doctor` says more.
       - eval_time: 3m
         alertname: TrexJournalCorrupt
+  - name: old voters serve beside a recovery, first for a moment and then until they are stopped
+    interval: 10s
+    input_series:
+      - series: trex_voter_rivals{instance="v1"}
+        values: 0 2 0 0 0 0 3x17 0x12
+    alert_rule_test:
+      - eval_time: 50s
+        alertname: TrexTwoClusters
+      - eval_time: 3m
+        alertname: TrexTwoClusters
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: v1}
+            exp_annotations:
+              summary: Voter v1 finds a second cluster, which has missed a recovery
+              description: The old voters accept writes and grant the same locks. `trex status` lists them. Stop them, unless the recovery was a practice or a mistake.
+              manual: docs/troubleshooting.md#two-clusters-are-running
+      - eval_time: 5m
+        alertname: TrexTwoClusters
   - name: a voter keeps data that a recovery left out, until the file is moved
     interval: 1m
     input_series:

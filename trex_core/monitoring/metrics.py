@@ -304,6 +304,13 @@ VOTER: Final = (
         lambda v, _: v.status.dormancy is not None,
     ),
     Metric(
+        "trex_voter_rivals",
+        "gauge",
+        "Number of voters from before a recovery that this voter finds serving as "
+        "[a second cluster](troubleshooting.md#two-clusters-are-running)",
+        lambda v, _: 0 if v.status.dormancy else len(v.status.rivals),
+    ),
+    Metric(
         "trex_voter_given_up_files",
         "gauge",
         "Number of files in which the voter has saved writes that a [recovery](recovery.md) may "

@@ -70,6 +70,7 @@ class Code(StrEnum):
     NOT_COMPARED = "not_compared"
     SNAPSHOT_FAILED = "snapshot_failed"
     SNAPSHOTS_DIFFER = "snapshots_differ"
+    TWO_CLUSTERS = "two_clusters"
     VERSION_UNSUPPORTED = "version_unsupported"
     VERSIONS = "versions"
     VOTER_DIVERGED = "voter_diverged"

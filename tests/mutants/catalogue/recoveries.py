@@ -44,10 +44,10 @@ MUTANTS = (
     ),
     one(
         "recovery-is-not-looked-for",
-        "IP4: a voter asks the silent voters for newer slots",
+        "IP4: a voter catches up from a recovery that it has found",
         _FOLLOWING,
-        "whom_to_ask(silent, self._asked)",
-        "0",
+        "self.ask(address.id, self.state().fixed + 1)",
+        "pass",
         _STORY + "voters_with_a_leader_find_a_recovery_and_save_what_they_give_up",
     ),
     one(

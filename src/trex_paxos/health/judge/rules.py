@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from msgspec.structs import replace
+
 from trex_paxos.health.codes import Code
 from trex_paxos.health.evidence.evidence import Evidence
 from trex_paxos.health.finding import LEVELS, Finding
@@ -31,6 +33,7 @@ from trex_paxos.health.judge import (
 )
 
 RULES: Final[tuple[Callable[[Evidence], Iterable[Finding]], ...]] = (
+    recovery.two_clusters,
     stream.arrival,
     stream.repair,
     stream.freshness,
@@ -104,8 +107,17 @@ def apply_rules(evidence: Evidence) -> list[Finding]:
         found += new
     if evidence.is_starved:
         found = this_machine.without_doubtful(evidence, found)
+    if any(each.code == Code.TWO_CLUSTERS for each in found):
+        found = [_beside_a_second_cluster(each) for each in found]
     found.sort(key=lambda each: -LEVELS.index(each.level))
     return list(listeners.one_per_silence(found))
+
+
+def _beside_a_second_cluster(finding: Finding) -> Finding:
+    """Advice about the voters assumes that there is one cluster, and says that nothing is lost."""
+    is_misleading = finding.check in ("voters", "quorum", "leader")
+    is_kept = finding.code == Code.TWO_CLUSTERS or not is_misleading
+    return finding if is_kept else replace(finding, advice="")
 
 
 def _fault(finding: Finding) -> tuple[str, str, Code]:
