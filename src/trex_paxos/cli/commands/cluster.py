@@ -62,6 +62,7 @@ lazy from trex_paxos.health.gather.replies import evidence_of, raise_if_untruste
 lazy from trex_paxos.health.gather.revoked import read_revoked, revoked_voters
 lazy from trex_paxos.health.gather.ring_probe import VerdictReader
 lazy from trex_paxos.health.judge.certificates import how_to_confirm
+lazy from trex_paxos.health.judge.recovery import two_clusters
 lazy from trex_paxos.health.show import doctor as checks
 lazy from trex_paxos.health.show import status_report
 lazy from trex_paxos.runtime.identity.cluster_file import ADMIN, reading_credentials
@@ -466,8 +467,9 @@ def status(
 ) -> None:
     """Show the cluster's health, its leader, and which voters are safe to stop.
 
-    Exit code 0: writes succeed; 1: your certificate was revoked; 4: writes fail, or the leader does
-    not answer. The exit code covers only the voters. That of `trex doctor` also covers the rings.
+    Exit code 0: writes succeed; 1: your certificate was revoked; 3: voters from before a recovery
+    serve as a second cluster; 4: otherwise, writes fail or the leader does not answer. The exit
+    code covers only the voters. That of `trex doctor` also covers the rings.
 
     If credentials/admin does not exist, the credentials of this machine's voter or listener are
     used.
@@ -556,6 +558,15 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
     evidence = own_pauses.run(sample)
     with reader_may_leave():
         show(evidence)
+    _end_status(evidence, as_json=call.as_json)
+
+
+def _end_status(evidence: Evidence, *, as_json: bool) -> None:
+    # This comes first, because the tools for a recovery take NO_QUORUM for an outage.
+    for each in two_clusters(evidence):
+        if as_json:
+            end(BROKEN, f"{each.words[0].upper()}{each.words[1:]}. {each.advice}")
+        raise typer.Exit(BROKEN)
     # Rings do not count: scripts wait for exit code 0 before they start a ring's nodes.
     if not evidence.health.serves:
         raise typer.Exit(NO_QUORUM)

@@ -94,7 +94,8 @@ def _verdict(judged: Health, found: list[Finding], checks: list[Finding]) -> tup
     code = NO_LEADER
     if judged.leader:
         code = WRONG if level in ("warn", "bad") else ALL_WELL
-    return Finding("verdict", level, "cluster", words, judged.advice, Code.VERDICT), code
+    advice = "" if any(each.code == Code.TWO_CLUSTERS for each in faults) else judged.advice
+    return Finding("verdict", level, "cluster", words, advice, Code.VERDICT), code
 
 
 _STYLES: Final[Mapping[Level, str]] = {

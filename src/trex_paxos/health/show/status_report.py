@@ -67,8 +67,8 @@ def status_rows(evidence: Evidence) -> list[dict[str, object]]:
 
 def status_words(evidence: Evidence) -> list[str]:
     """The paragraphs below the table: the leader and whether writes succeed, each problem with its
-    advice, and which voter may be stopped. A store that does not work comes first."""
-    judged, leads = evidence.health, ""
+    advice, and which voter may be stopped. A second cluster or a failed store comes first."""
+    judged, leads, are_two = evidence.health, "", any(recovery.two_clusters(evidence))
     if judged.leader:
         leads = f"Voter {judged.leader} leads since ballot {judged.ballot}. "
     if judged.writes:
@@ -77,7 +77,7 @@ def status_words(evidence: Evidence) -> list[str]:
         writes = f"It is not certain that writes succeed: {judged.why}."
     elif judged.writes is None:
         writes = f"It is unknown whether writes succeed: {judged.why}."
-    elif judged.is_majority_lost or judged.awaits_add or judged.are_disks_empty:
+    elif judged.is_majority_lost or judged.awaits_add or judged.are_disks_empty or are_two:
         writes = f"Writes fail: {judged.why}."
     else:
         unseen = not judged.has_majority and any(each.is_silent for each in judged.voters)
@@ -85,15 +85,18 @@ def status_words(evidence: Evidence) -> list[str]:
         writes = f"Writes fail: {judged.why}. Nothing that was committed is lost{condition}."
     urgent, others = [], []
     for each in noteworthy(apply_rules(evidence)):
-        if each.check == "rings" and evidence.stores.is_bad:
+        if each.code == Code.TWO_CLUSTERS or (each.check == "rings" and evidence.stores.is_bad):
             urgent.append(_sentence(each))
         elif each.code not in WRITES_FAIL:
             others.append(_sentence(each))
-    return [*urgent, leads + writes, *_machine(evidence), *others, judged.advice]
+    advice = [] if are_two else [judged.advice]
+    return [*urgent, leads + writes, *_machine(evidence), *others, *advice]
 
 
 def is_well(evidence: Evidence) -> bool:
-    """True if the voters and all rings serve."""
+    """True if the voters and all rings serve, and no second cluster does."""
+    if any(recovery.two_clusters(evidence)):
+        return False
     levels = (each.level for each in apply_rules(evidence) if each.check == "members")
     return evidence.health.serves and not evidence.stores.is_bad and "bad" not in levels
 
