@@ -44,7 +44,7 @@ send_credentials() { _repair send_credentials "$@"; }
 # healthy: wait up to five minutes until no voter has a problem, and it is safe to stop any one of them.
 healthy() {
   for _ in $(seq 60); do
-    [ "$(trex status --json | jq 'all(.may_stop and .problems == [])')" = true ] && return
+    _rows=$(trex status --json) && [ "$(printf %s "$_rows" | jq 'all(.may_stop and .problems == [])')" = true ] && return
     sleep 5
   done
   trex status

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.full
 WORKING = """from repair import __main__, machines, trex
 from repair.machines import Delivery
 import getpass, os
-trex.status = lambda config=None: trex.Status(True, {1: "trex2"}, *[frozenset()] * 3, "")
+trex.status = lambda config=None, **_: trex.Status(True, {1: "trex2"}, *[frozenset()] * 3, "")
 trex.certificate_states = lambda: {"voter-1": "valid"}
 Delivery.of = lambda voter: Delivery(voter.host, getpass.getuser(), voter.name)
 """

@@ -113,7 +113,7 @@ def test_a_stolen_voter_is_removed_before_another_is_added(cluster, monkeypatch,
     three = cluster.without_voter(4).without_voter(5)
     status = trex.Status(True, dict(enumerate(HOSTS[:3], 1)), *[frozenset()] * 3, "")
     monkeypatch.setattr(ClusterFile, "read", lambda: three)
-    monkeypatch.setattr(trex, "status", lambda: status)
+    monkeypatch.setattr(trex, "status", lambda **_: status)
     monkeypatch.setattr(rings, "take_from", lambda _: None)
     monkeypatch.setattr("sys.stdin", io.StringIO("trex3\n"))
     with pytest.raises(RepairError, match="First run `remove_voters 3`, even if"):

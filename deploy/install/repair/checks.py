@@ -6,14 +6,21 @@ from collections.abc import Collection, Iterable
 
 from repair import cluster_file, rings, trex
 from repair.cluster_file import ClusterFile, Voter
-from repair.console import RepairError
+from repair.console import Refusal, RepairError, refuse_unless_confirmed
 
 
-def working_cluster(cluster: ClusterFile, changing: Collection[int] = ()) -> trex.Status:
+def working_cluster(
+    cluster: ClusterFile, changing: Collection[int] = (), *, helps_after_theft: bool = False
+) -> trex.Status:
     """The status of a cluster that can be changed. Raises :class:`RepairError` for any other.
     ``changing`` are the voters in which an interrupted command may have left the file behind.
-    The operator's keys are brought up to date."""
-    status = trex.status()
+    The operator's keys are brought up to date. With ``helps_after_theft``, the operator can
+    overrule a second cluster, because nobody can stop old voters that were stolen."""
+    status = trex.status(allows_two_clusters=helps_after_theft)
+    if status.has_two_clusters:
+        if not status.works:
+            raise RepairError(status.error)
+        refuse_unless_confirmed(cluster.id, [Refusal("clusters", status.error)])
     if not status.works:
         raise RepairError(
             f"{status.error}\nThis command needs a working majority of the voters, and `trex "

@@ -26,7 +26,7 @@ class Rotation:
 def rotate_keys(*, asks: bool) -> None:
     """Take the steps of a rotation until no process has any of today's keys."""
     cluster = ClusterFile.read()
-    checks.working_cluster(cluster)
+    checks.working_cluster(cluster, helps_after_theft=True)
     checks.require_credentials(cluster.voters.values())
     for voter in cluster.voters.values():
         ssh.require_reachable(voter.host, f"Repair, replace or remove voter {voter.id} first.")

@@ -12,6 +12,8 @@ from typing import Any, Final
 from repair import cluster_file
 from repair.console import RepairError
 
+BROKEN: Final = 3
+"""The exit code of ``trex status`` for two clusters, and for an I/O error, which prints no JSON."""
 STATUS_DEADLINE_S: Final = 10
 CHANGE_DEADLINE_S: Final = 120
 """How long a change of the cluster may go without progress."""
@@ -79,11 +81,16 @@ class Status:
     """The voters that respond, but run on a new disk or are dormant."""
     may_stop: frozenset[int]
     error: str
+    has_two_clusters: bool = False
 
 
-def status(config: Path | None = None) -> Status:
-    """Ask the voters of ``config``, by default the operator's. It succeeds if none responds."""
+def status(config: Path | None = None, *, allows_two_clusters: bool = False) -> Status:
+    """Ask the voters of ``config``, by default the operator's. It succeeds if none responds. Raises
+    :class:`RepairError` for two clusters, because a recovery would take that for an outage."""
     ran = _call(("status", "--json", "--deadline", STATUS_DEADLINE_S), config, captures=True)
+    are_two = ran.returncode == BROKEN
+    if are_two and not (allows_two_clusters and ran.stdout):
+        raise RepairError(ran.stderr.strip())
     answers = [row for row in json.loads(ran.stdout or "[]") if "incarnation" in row]
     informed = [row for row in answers if row["eras"]]
     seats = max(informed, key=lambda row: row["fixed"])["eras"]["now"]["seats"] if informed else []
@@ -94,11 +101,13 @@ def status(config: Path | None = None) -> Status:
     # A leader's `may_stop` is stricter, but it hands leadership over when systemd stops it.
     if may_stop & {row["voter"] for row in answers if not row["problems"]}:
         may_stop |= {row["voter"] for row in answers if row["leads"]}
+    serves = any(row["leads"] and row["writes"] is not False for row in answers)
     return Status(
-        works=ran.returncode == 0,
+        works=serves if are_two else ran.returncode == 0,
         hosts={seat["id"]: seat["host"] for seat in seats},
         voting=frozenset(voting),
         learners=frozenset(row["voter"] for row in answers) - voting,
         may_stop=frozenset(may_stop),
         error=ran.stderr.strip(),
+        has_two_clusters=are_two,
     )

@@ -56,7 +56,7 @@ def replace_voter(number: int, asked: str | None, *, asks: bool) -> None:
     """Give a voter an empty journal, on its own machine or on the machine ``asked``."""
     cluster, name = ClusterFile.read(), f"replace-{number}"
     listed = cluster.voter(number)
-    status = checks.working_cluster(cluster, [number])
+    status = checks.working_cluster(cluster, [number], helps_after_theft=True)
     if number not in status.hosts:
         raise RepairError(checks.difference_between(cluster, status))
     old = listed.on(status.hosts[number] or listed.host)
