@@ -44,8 +44,8 @@ def seat(voter, site="new"):
 
 NAMED = [seat(voter) for voter in LISTED]
 TWO, THREE, FORMER = map(address_of, (seat(2), seat(3), seat(1, "old")))
-BEFORE = State(fixed=100, eras=OLD, leader=Ballot(0, 1, 2))
-DORMANT = State(fixed=LOW, eras=recovery_eras(LOW, 100, seat(1)), leader=Ballot(0, 1, 1))
+BEFORE = State(NO_BALLOT, 100, b"", (), None, eras=OLD, leader=Ballot(0, 1, 2))
+DORMANT = replace(BEFORE, fixed=LOW, eras=recovery_eras(LOW, 100, seat(1)))
 RECOVERED = replace(BEFORE, fixed=LOW + 2000, eras=changed(DORMANT.eras, 1, 2, 3))
 
 
@@ -187,7 +187,7 @@ def test_a_cluster_with_a_leader_takes_no_invitation():
 
 
 def eras_at(site, number=0):
-    return Eras(Era(number, 1, 0, tuple(seat(voter, site) for voter in LISTED)))
+    return Eras(Era(number, 1 + 2000 * number, 0, tuple(seat(voter, site) for voter in LISTED)))
 
 
 def test_each_recovery_adds_the_addresses_of_its_sources():

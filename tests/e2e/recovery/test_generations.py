@@ -10,6 +10,7 @@ import pytest
 
 from tests.e2e.recovery.site import FAR, Site, eventually
 from tests.e2e.recovery.test_invariants import back_up
+from tests.helpers.releases import VERSIONS, check_out, environment_of
 from trex_paxos.core import generations
 from trex_paxos.core.addresses import with_port
 
@@ -106,3 +107,23 @@ async def test_the_old_site_is_reported_and_left_alone(site, elsewhere):
         return (await elsewhere.trex("status", *there)).code == 0
 
     await eventually(is_well)
+
+
+@pytest.mark.full
+async def test_looks_work_beside_voters_of_the_last_release(site, tmp_path_factory):
+    checkout = check_out(VERSIONS["0.15.0"], tmp_path_factory.mktemp("last"))
+    last = environment_of(checkout) | {"PYTHONDONTWRITEBYTECODE": ""}
+    await site.start(1)
+    await site.start(2, 3, release=last)
+    await site.follow(1, 2, 3, slot=await site.put("kept"))
+    await site.watch(1)
+    await site.do("status")
+    assert (await site.trex("status", release=last)).code == 0
+
+    await site.stop_level()
+    await site.recover(1)
+    await site.start(2, 3, release=last)
+    await site.start(1)
+    await site.until_all([1], lambda each: len(each.rivals) == 2)
+    await site.do("status")  # because the recovery is dormant
+    assert await site.put("later") < FAR
