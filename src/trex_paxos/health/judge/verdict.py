@@ -55,10 +55,10 @@ def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
     forms of the problems in ``found``. It begins with "healthy" only if no warning stands."""
     wrong = [each for each in found if each.level in ("warn", "bad")]
     if any(each.code == Code.TWO_CLUSTERS for each in wrong):
-        state = "degraded" if judged.state == "healthy" else judged.state
+        at_best = "degraded" if judged.state == "healthy" else judged.state
         others = _in_short(each for each in wrong if each.code != Code.TWO_CLUSTERS)
         text = f"failure: two clusters are running{others}"
-        return Verdict("bad", state, text, judged.leader, judged.can_lose)
+        return Verdict("bad", at_best, text, judged.leader, judged.can_lose)
     # A failing feed may hide faults, so the cluster is then never called healthy.
     ours = [
         each
