@@ -16,7 +16,7 @@ class OldDisksReturn(RecoveryWorld):
     addresses that have seats, and elect a leader before the recovered voter starts."""
 
     def __init__(self, seed: int, voters: int = 3) -> None:
-        calm = {"faults": (), "loss": 0.0, "boundary_crash": 0.0}
+        calm = {"faults": (), "loss": 0.0, "boundary_crash": 0.0, "connection_failure": 0.0}
         super().__init__(seed, voters=voters, **calm)
 
     def on_story(self, _: object, __: object) -> None:
@@ -30,6 +30,7 @@ class OldDisksReturn(RecoveryWorld):
     def _power_cut(self) -> None:
         for voter in self.voters.values():
             self._stop(voter)
+        self._wait(lambda: False, ticks=2 * LOOK_TICKS)  # no message outlasts a change of disks
 
     def _recover(self, first: DormantVoter, others: list[DormantVoter]) -> int:
         """Returns the slot of the recovery, once all voters have it in use."""
