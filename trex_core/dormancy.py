@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from trex_paxos.core.addresses import with_port
 from trex_paxos.core.eras import GENERATION_SLOTS, generation_of, is_dormant
 from trex_paxos.core.wire.messages import NO_BALLOT, Dormancy, Era, Eras, Status, VoterRequest
 
@@ -149,6 +150,14 @@ def _is_own(status: Status) -> bool:
     return status.dormancy is not None and status.dormancy.is_own
 
 
+def _unasked_rivals(recovered: Status, found: Collection[Status]) -> str:
+    """The working voters that ``recovered`` reports; "" if the admin has reached any of them. That
+    voter's own status is newer than the report, which outlasts a majority by some seconds."""
+    seats = filter(None, (each.seat for each in found))
+    asked = {f"voter {seat.id} at {with_port(seat.host, seat.client_port)}" for seat in seats}
+    return ", ".join(recovered.rivals) if asked.isdisjoint(recovered.rivals) else ""
+
+
 def why_not_wake(
     recovered: Status,
     new: Collection[Status],
@@ -167,7 +176,7 @@ def why_not_wake(
             f"{why}, so the dormant recovery of voter {voter} is not needed. Format that voter, "
             f"and run `trex voters replace {voter}`"
         )
-    if rivals := ", ".join(recovered.rivals):
+    if rivals := _unasked_rivals(recovered, found):
         return (
             f"The cluster works, with these voters from before the recovery: {rivals}. Adding "
             f"voters would make a second cluster. To keep the working one, stop voter {voter}. To "
