@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from tests.core.metadata.applied import Log, log_of
 from tests.core.monitoring.test_vitals import VOTER_2
-from tests.core.test_dormancy import HIGH, LISTED, LOW, OLD, blank, changed, dormant
+from tests.core.test_dormancy import HIGH, LISTED, LOW, OLD, blank, changed, dormant, raw
 from tests.core.test_recovery import after, seed
 from trex_paxos.core.dormancy import why_not_wake
 from trex_paxos.core.eras import GENERATION_SLOTS
@@ -215,6 +215,8 @@ def test_an_edited_key_names_no_address(text):
 def test_a_recovery_is_not_put_to_use_beside_a_cluster_that_only_its_voter_finds():
     recovered = replace(dormant(1), rivals=(str(FORMER),))
     assert str(FORMER) in why_not_wake(recovered, [blank(2)], [recovered, blank(2)], LISTED)
+    leaderless = raw(1, seat=seat(1, "old"))
+    assert not why_not_wake(recovered, [blank(2)], [recovered, blank(2), leaderless], LISTED)
 
 
 def test_the_metric_leaves_out_what_a_dormant_voter_finds():

@@ -66,6 +66,7 @@ async def test_the_old_majority_returns_gives_way_and_has_saved_its_writes(site,
     await site.start(2, 3)
     await site.follow(2, 3)
     await site.kill(1)  # it has no majority any more, since the blank machine is gone
+    await site.have_no_leader(2, 3)
     slot = await site.recover(1)
     await site.start(1)
     await site.add(2, 3)

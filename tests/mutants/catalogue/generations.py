@@ -108,8 +108,8 @@ MUTANTS = (
         "generations-recovery-wakes-beside-a-rival",
         "IP7: an add is refused if the dormant voter finds a working cluster",
         "trex_core/dormancy.py",
-        '", ".join(recovered.rivals)',
-        '""',
+        "rivals := _unasked_rivals(recovered, found)",
+        'rivals := ""',
         _CORE + "a_recovery_is_not_put_to_use_beside_a_cluster_that_only_its_voter_finds",
     ),
     one(
