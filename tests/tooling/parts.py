@@ -52,7 +52,7 @@ UNDER_ALL_PARTS = {
     "a dependency": DEPENDENCIES,
 }
 
-PAXOS = ("paxos", "locks", "spares", "parts", "stalls", "recoveries")
+PAXOS = ("paxos", "locks", "spares", "parts", "stalls", "recoveries", "rebuilt")
 SICKNESS = ("sickness", "two-faults", "overload", "overload-lasting")
 CLIENTS = ("fleets", "members", "plans")
 CLUSTERS = (
