@@ -14,6 +14,10 @@ export const PAUSE_MS = 250;
 const PAUSE_MS_MAX = 30_000;
 const AGE_S_MAX = 10; // a listener whose state is older is cut off from the voters
 const NAME_IN_PATH = /^\/v1\/(?:config|members|locks|elections|registrations|health)\/([^?]+)/;
+// Not Node's global agents: with a limit or a proxy, they hand over sockets that are connected
+// already, and a write that was sent would count as unsent.
+const POOL = { keepAlive: true, timeout: 5000, maxSockets: Infinity };
+const [AGENT, TLS_AGENT] = [new http.Agent(POOL), new https.Agent(POOL)];
 
 /** Waits for `ms`, or until `signal`. */
 export const pause = (ms, signal) => sleep(Math.max(0, ms), undefined, { signal }).catch(() => {});
@@ -101,6 +105,7 @@ export class Transport {
     try {
       const request = (isTls ? https : http).request(url, {
         ...tlsOptions(this.#credentials),
+        agent: isTls ? TLS_AGENT : AGENT,
         socketPath,
         method,
         path: url.pathname.replace(/\/$/, "") + path,

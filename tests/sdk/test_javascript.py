@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 
 from tests.listeners.writes.languages import javascript, needs_node
 from tests.sdk.drivers import EVENT_S
-from tests.sdk.scripted import Reply, refusal, scripted
+from tests.sdk.scripted import OK, RESET, Reply, refusal, scripted
 
 pytestmark = needs_node
 SLIPS = (
@@ -40,10 +41,11 @@ CHECKS = {
 }
 
 
-def run(program, address):
+def run(program, address, **variables):
     """The program must also exit by itself, so the package may leave no timer behind."""
     command = [*javascript(program), address]
-    ran = subprocess.run(command, capture_output=True, text=True, timeout=EVENT_S)
+    environment = os.environ | variables
+    ran = subprocess.run(command, capture_output=True, text=True, timeout=EVENT_S, env=environment)
     assert ran.returncode == 0, ran.stderr
     return ran.stdout.split()
 
@@ -79,3 +81,22 @@ def test_a_binary_value_throws_and_a_long_wait_leaves_no_timer():
     }
     with scripted(routes) as listener:
         assert run(program, listener.address) == ["not_text", "result"]
+
+
+def test_a_limit_on_nodes_own_sockets_does_not_repeat_a_write():
+    """With that limit, the write would get the connection of the read."""
+    program = """
+        (await import("node:http")).globalAgent.maxSockets = 1;
+        trex.ask("GET", "/v1/config");
+        await trex.ask("POST", "/v1/txn").catch((error) => console.log(error.code));
+    """
+    with scripted({"POST txn": [RESET, OK]}) as listener:
+        assert run(program, listener.address) == ["outcome_unknown"]
+    assert len(listener.seen("POST txn")) == 1
+
+
+def test_a_proxy_in_the_environment_is_ignored():
+    program = 'console.log((await trex.ask("GET", "/v1/config")).lease);'
+    with scripted({"GET config": [Reply(200, {"lease": 2})]}) as listener, scripted({}) as proxy:
+        variables = {"http_proxy": proxy.address, "no_proxy": "", "NO_PROXY": ""}
+        assert run(program, listener.address, NODE_USE_ENV_PROXY="1", **variables) == ["2"]

@@ -89,4 +89,12 @@ MUTANTS = (
         "result !== false",
         "sdk/test_javascript.py::test_only_true_undefined_and_an_ok_response_pass_a_check",
     ),
+    one(
+        "node_shares_the_programs_sockets",
+        "a socket that Node's global agent hands over would hide that a write was sent",
+        "sdk/javascript/transport.mjs",
+        "agent: isTls ? TLS_AGENT : AGENT,",
+        "",
+        "sdk/test_javascript.py::test_a_limit_on_nodes_own_sockets_does_not_repeat_a_write",
+    ),
 )
