@@ -99,7 +99,7 @@ export class Transport {
   async open({ url, socketPath }, method, path, { headers, body, silenceMs, signal }) {
     const isTls = url.protocol === "https:";
     const name = NAME_IN_PATH.exec(path)?.[1]; // lets the listener notice a rewritten path
-    const text = JSON.stringify(body);
+    const text = body === null && ["GET", "DELETE"].includes(method) ? undefined : JSON.stringify(body);
     const { promise, resolve, reject } = Promise.withResolvers();
     let isUnsent = true;
     try {
@@ -113,6 +113,8 @@ export class Transport {
         timeout: Math.ceil(silenceMs),
         signal,
       });
+      // Node sends no length with a GET or DELETE, whose body would then begin the next request.
+      if (text !== undefined) request.setHeader("content-length", Buffer.byteLength(text));
       request.on("socket", (socket) => {
         if (request.reusedSocket) isUnsent = false;
         else socket.once(isTls ? "secureConnect" : "connect", () => (isUnsent = false));

@@ -183,7 +183,7 @@ export class Listener {
    * Sends any request, with `body` as JSON. A GET is repeated until a listener responds. Anything
    * else is a write, which is tried for 50 s and applied at most once. It throws `unavailable` if
    * it could not be applied, and `outcome_unknown` if it may have been. A proxy may itself repeat
-   * a PUT or DELETE, unless you turn that off.
+   * a PUT or DELETE, unless you turn that off. With GET and DELETE, a `body` of null means none.
    */
   ask(
     method: string,

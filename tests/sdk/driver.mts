@@ -58,7 +58,7 @@ async function perform({ id, call, args: [a, b, ...rest], body, ...command }: Co
     case "pick":
       return trex.pick(a, options).then((member) => member && [member.id, member.address]);
     case "ask":
-      return trex.ask(a, b, body ?? undefined, {}, options.signal);
+      return trex.ask(a, b, body, {}, options.signal);
     case "watch":
       for await (const { name, slot, changes } of trex.watch(a, options)) {
         const values = changes.map((change) => [change.key, change.new?.value ?? null]);

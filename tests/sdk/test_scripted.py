@@ -235,6 +235,17 @@ def test_a_read_moves_on_and_can_be_stale(trex, serve):
     assert ["read=stale" in each.path for each in requests] == [True, True, False]
 
 
+def test_a_body_never_spoils_the_next_request(trex, serve):
+    listener = serve({})
+    trex.open(listener.address)
+    for method in ("GET", "DELETE"):
+        for body in (None, {"ü": 1}, None):
+            trex.do("ask", method, "/v1/leases/1", body=body)
+        requests = listener.seen(f"{method} leases")
+        assert [each.body for each in requests] == [None, {"ü": 1}, None]
+        assert requests[0].headers["content-length"] is None
+
+
 def test_a_renewed_certificate_is_taken_up_while_the_old_one_has_expired(trex, tmp_path):
     root = authority("root")
     made = {name: root.issue("localhost") for name in ("server", "old", "new")}
