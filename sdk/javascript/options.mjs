@@ -32,7 +32,7 @@ const RULES = {
   work: ofType("function"),
   stale: ofType("boolean"),
   failures: integer(1),
-  ifSlot: integer(0),
+  ifSlot: { ...integer(0), what: "a slot, or 0 for a key that must not exist", isCondition: true },
   since: integer(0),
   intervalMs: milliseconds(1),
   lingerMs: milliseconds(0),
@@ -56,12 +56,15 @@ export function demand(values) {
   }
 }
 
-/** The `options`, which may have only these `names`. An undefined one counts as absent. */
+/**
+ * The `options`, which may have only these `names`. An undefined one counts as absent, unless it is
+ * a condition: `{ ifSlot: entry?.slot }` must not become a plain write.
+ */
 export function allow(options, ...names) {
   demand({ options });
   for (const [name, value] of Object.entries(options)) {
     if (!names.includes(name)) throw invalid(`There is no option ${name}, only ${names.join(", ")}`);
-    if (value !== undefined) demand({ [name]: value });
+    if (value !== undefined || RULES[name].isCondition) demand({ [name]: value });
   }
   return options;
 }

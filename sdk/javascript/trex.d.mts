@@ -1,5 +1,6 @@
 // The types of trex.mjs. An error from a listener has the response's `error` field as its `code`.
 // A bad argument or option has the code `invalid`, and an undefined option means the default.
+// The exception is a write's condition, which must not be undefined.
 
 export interface Entry {
   value: string;
@@ -17,7 +18,7 @@ export interface ReadOptions {
 export interface WriteOptions {
   /**
    * Throw `precondition_failed` unless the key was last written in this slot. With 0, the key must
-   * not exist.
+   * not exist, so pass `entry?.slot ?? 0`.
    */
   ifSlot?: number;
   /** Ends the call, with `outcome_unknown` if the write may have been applied. */

@@ -27,6 +27,8 @@ SLIPS = (
     'elect("a", work)',
     'put("a", { b: 1 })',
     'put("a", "b", { ifSlot: null })',
+    'put("a", "b", { ifSlot: undefined })',
+    'delete("a", { ifSlot: undefined })',
     'put("a", "b", { slot: 1 })',
     'get("a", { stale: "false" })',
     "pick(undefined)",
@@ -52,7 +54,8 @@ def run(program, address, **variables):
 
 def test_a_bad_argument_throws():
     calls = (f"await trex.{slip}.catch((error) => console.log(error.code));" for slip in SLIPS)
-    with scripted({"POST leases": [refusal(403, "forbidden")]}) as listener:
+    forbidden = [refusal(403, "forbidden")]
+    with scripted({"POST leases": forbidden, "POST txn": forbidden}) as listener:
         codes = run(f"const work = () => {{}}; {''.join(calls)}", listener.address)
     assert dict(zip(SLIPS, codes, strict=True)) == dict.fromkeys(SLIPS, "invalid")
 

@@ -97,4 +97,12 @@ MUTANTS = (
         "",
         "sdk/test_javascript.py::test_a_limit_on_nodes_own_sockets_does_not_repeat_a_write",
     ),
+    one(
+        "node_drops_an_undefined_condition",
+        "a compare-and-set of a missing key must not become a plain write",
+        "sdk/javascript/options.mjs",
+        " || RULES[name].isCondition",
+        "",
+        "sdk/test_javascript.py::test_a_bad_argument_throws",
+    ),
 )
