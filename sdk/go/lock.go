@@ -69,6 +69,7 @@ func (c *Client) hold(ctx context.Context, route, name, value string, work Work,
 		}
 		timer.Stop()
 		hasWorked = true
+		c.remember(first.Token) // a token is the slot of its grant
 		q.silence, q.maxPause = ttl/6, shortPause
 		lock := &Held{Token: first.Token, Lease: lease, last: first}
 		return lock.during(ctx, name, work, func(ctx context.Context, last grant) grant {

@@ -41,6 +41,16 @@ var (
 type Client struct {
 	listeners []*listener
 	current   atomic.Pointer[listener]
+	known     atomic.Pointer[int64] // the highest slot of its writes and locks. Each replaces the pointer
+}
+
+// remember has each later Get include slot.
+func (c *Client) remember(slot int64) {
+	for slot > 0 {
+		if old := c.known.Load(); c.known.CompareAndSwap(old, new(max(slot, orZero(old)))) {
+			return
+		}
+	}
 }
 
 // listener is a listener's address, or an agent's socket.
@@ -144,6 +154,12 @@ func (r reply) decode(result any) error {
 	return json.Unmarshal(r.body, result)
 }
 
+// slot is the slot that the reply reflects, or 0.
+func (r reply) slot() int64 {
+	slot, _ := strconv.ParseInt(r.header.Get("X-TRex-Slot"), 10, 64)
+	return slot
+}
+
 func (r reply) has(code string) bool { return errors.Is(r.err, &Error{Code: code}) }
 
 // isTemporary reports whether the same request may succeed later. An expired certificate may soon
@@ -245,9 +261,14 @@ func readJSON(body io.Reader) ([]byte, error) {
 // repeat returns the first definite reply of any listener, to a request that is safe to repeat
 // anywhere. If ctx is done first, the reply has its error.
 func (c *Client) repeat(ctx context.Context, q request) reply {
+	return c.persist(ctx, q.maxPause, func(l *listener) reply { return c.attempt(ctx, l, q, readJSON) })
+}
+
+// persist calls ask with one listener after another, until its reply is definite or ctx is done.
+func (c *Client) persist(ctx context.Context, maxPause time.Duration, ask func(*listener) reply) reply {
 	for tries, logged := 1, ""; ctx.Err() == nil; tries++ {
 		l := c.current.Load()
-		r := c.attempt(ctx, l, q, readJSON)
+		r := ask(l)
 		if !r.isTemporary() {
 			return r
 		}
@@ -259,7 +280,7 @@ func (c *Client) repeat(ctx context.Context, q request) reply {
 			logged = why
 		}
 		c.leave(l)
-		c.backOff(ctx, tries, r, q.maxPause)
+		c.backOff(ctx, tries, r, maxPause)
 	}
 	return reply{err: ctx.Err()}
 }

@@ -72,9 +72,17 @@ type GetOptions struct {
 }
 
 // Get reads a key from the listener's memory. It returns nil if the key does not exist.
+//
+// Without Stale, it reflects this client's writes, and all writes that preceded this client's locks.
+// In an outage of the voters, it waits if no reachable listener has those writes.
 func (c *Client) Get(ctx context.Context, key string, options *GetOptions) (*Entry, error) {
 	var entry *Entry
-	err := c.read(ctx, "/v1/config/"+url.PathEscape(key), url.Values{}, orZero(options).Stale, &entry)
+	var err error
+	if path := "/v1/config/" + url.PathEscape(key); orZero(options).Stale {
+		err = c.read(ctx, path, url.Values{}, true, &entry)
+	} else {
+		err = c.readOwn(ctx, path).decode(&entry)
+	}
 	if errors.Is(err, ErrNotFound) {
 		return nil, nil
 	}
@@ -183,8 +191,31 @@ func (c *Client) Do(ctx context.Context, method, path string, body, result any) 
 }
 
 func (c *Client) read(ctx context.Context, path string, query url.Values, stale bool, result any) error {
+	return c.repeat(ctx, reading(path, query, stale)).decode(result)
+}
+
+// readOwn returns a reply that has this client's writes, and all that preceded its locks.
+func (c *Client) readOwn(ctx context.Context, path string) reply {
+	known := c.known.Load()
+	isBehind := func(r reply) bool { return r.status < 500 && r.slot() > 0 && r.slot() < orZero(known) }
+	return c.persist(ctx, 0, func(l *listener) reply {
+		local := c.attempt(ctx, l, reading(path, url.Values{}, false), readJSON)
+		if !isBehind(local) {
+			return local
+		}
+		// at_least would wait indefinitely if the cluster has been replaced, and its slots are lower.
+		fresh := c.attempt(ctx, l, reading(path, url.Values{"read": {"linearizable"}}, false), readJSON)
+		if isBehind(fresh) {
+			// A write that has returned meanwhile may be newer than this reply, so it must not be forgotten.
+			c.known.CompareAndSwap(known, new(fresh.slot()))
+		}
+		return fresh
+	})
+}
+
+func reading(path string, query url.Values, stale bool) request {
 	query.Set("wait", "2s")
-	return c.repeat(ctx, request{method: "GET", path: withQuery(path, query, stale), silence: 3 * time.Second}).decode(result)
+	return request{method: "GET", path: withQuery(path, query, stale), silence: 3 * time.Second}
 }
 
 func withQuery(path string, query url.Values, stale bool) string {

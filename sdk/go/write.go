@@ -5,11 +5,15 @@ import (
 	"crypto/rand"
 	"errors"
 	"net/http"
+	"regexp"
 	"strings"
 	"time"
 )
 
 const repeatFor = 50 * time.Second // an agent may forget an Idempotency-Key after a minute
+
+// Queries and renewals change no key. Their slots would only make Get wait in an outage.
+var notAChange = regexp.MustCompile(`^/v1/(?:sql|leases/[^/]+/renew|locks|elections|health)\b`)
 
 // write sends q so that it is applied at most once.
 //
@@ -34,6 +38,9 @@ func (c *Client) write(ctx context.Context, q request) reply {
 			// A rejection without a slot, such as 403, says nothing about an earlier attempt.
 			if pending != nil && r.status != 200 && r.header.Get("X-TRex-Slot") == "" {
 				break
+			}
+			if !notAChange.MatchString(q.path) {
+				c.remember(r.slot())
 			}
 			return r
 		}

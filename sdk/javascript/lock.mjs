@@ -26,6 +26,7 @@ export async function hold(transport, kind, name, work, { value, ttlMs = TTL_MS,
       const reply = await turn((query) => put(query, waiting), wait);
       if (!reply) return null;
       wait.end();
+      transport.remember(reply.body.token); // a token is the slot of its grant
       const renew = (until) => put("", { ...renewing, signal: until });
       return { result: await whileHeld(reply, renew, work, { name, lease, ttlMs, signal }) };
     });

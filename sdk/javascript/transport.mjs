@@ -37,6 +37,9 @@ export function isTemporary({ status, body }) {
   return status >= 500 || status === 408 || status === 429;
 }
 
+/** The slot that a reply reflects, or NaN. */
+export const slotOf = ({ headers }) => Number(headers["x-trex-slot"]);
+
 /** True unless `age` shows that a listener is in touch with the voters. */
 export const isCutOff = (age) => !(Number(age) <= AGE_S_MAX);
 
@@ -65,6 +68,8 @@ export function noReply(error) {
 export class Transport {
   #listeners;
   #credentials;
+  /** Has the highest `slot` of this client's writes and locks. Each of them replaces the object. */
+  known = { slot: 0 };
 
   constructor(addresses, credentials) {
     if (addresses.length === 0) throw invalid("Pass at least one address");
@@ -80,6 +85,11 @@ export class Transport {
   /** The listener to use. */
   get current() {
     return this.#listeners[0];
+  }
+
+  /** Has each later `get` include `slot`. */
+  remember(slot) {
+    if (slot) this.known = { slot: Math.max(slot, this.known.slot) };
   }
 
   /** Stops using `listener`, unless another request has already done that. */
@@ -137,11 +147,16 @@ export class Transport {
   }
 
   /** The first definite reply of any listener, to a request that is safe to repeat anywhere. */
-  async repeat(method, path, options) {
+  repeat(method, path, options) {
+    return this.persist((listener) => this.attempt(listener, method, path, options), options);
+  }
+
+  /** Calls `ask` with one listener after another, until its reply is definite. */
+  async persist(ask, options) {
     for (let tries = 1, logged; ; tries++) {
       options.signal?.throwIfAborted();
       const listener = this.current;
-      const reply = await this.attempt(listener, method, path, options);
+      const reply = await ask(listener);
       if (!isTemporary(reply)) return reply;
       options.signal?.throwIfAborted();
       if (logged !== reply.body.message) console.error(`${reply.body.message}; asking again`);

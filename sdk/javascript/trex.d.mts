@@ -120,7 +120,11 @@ export class Listener {
    */
   constructor(addresses: string | string[], credentials?: string);
 
-  /** A key from the listener's memory, or null. It throws `not_text` for a binary value. */
+  /**
+   * A key from the listener's memory, or null. It throws `not_text` for a binary value. Unless it is
+   * `stale`, it reflects this client's writes, and all writes that preceded this client's locks. In an
+   * outage of the voters, it waits if no reachable listener has those writes.
+   */
   get(key: string, options?: ReadOptions): Promise<Entry | null>;
 
   /** Stores `text` as it is, and returns its slot. It fails as a write with `ask` does. */

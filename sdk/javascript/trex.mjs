@@ -4,12 +4,11 @@ import { isDeepStrictEqual } from "node:util";
 import { STREAM_MS, events } from "./events.mjs";
 import { hold } from "./lock.mjs";
 import { allow, demand } from "./options.mjs";
+import { queryOf, read, readOwn } from "./read.mjs";
 import { register } from "./register.mjs";
 import { Ring } from "./ring.mjs";
 import { Transport, bodyOf, failure } from "./transport.mjs";
 import { ASK_MS, write } from "./write.mjs";
-
-const READ_MS = 3000; // a listener that is silent for longer than a read's `wait` has failed
 
 export class Listener {
   #transport;
@@ -20,7 +19,9 @@ export class Listener {
 
   async get(key, options = {}) {
     demand({ key });
-    const reply = await this.#read(`/v1/config/${encodeURIComponent(key)}`, {}, allow(options, "stale", "signal"));
+    const { stale, signal } = allow(options, "stale", "signal");
+    const path = `/v1/config/${encodeURIComponent(key)}`;
+    const reply = await (stale ? read(this.#transport, path, {}, { stale, signal }) : readOwn(this.#transport, path, signal));
     if (reply.body.error === "not_found") return null;
     const { value, slot } = bodyOf(reply);
     if (value === null) throw failure("not_text", `The value of ${key} is not UTF-8. Read its value_base64 with ask()`);
@@ -61,7 +62,7 @@ export class Listener {
 
   async leader(name, options = {}) {
     demand({ name });
-    const reply = await this.#read(`/v1/elections/${encodeURIComponent(name)}`, {}, allow(options, "signal"));
+    const reply = await read(this.#transport, `/v1/elections/${encodeURIComponent(name)}`, {}, allow(options, "signal"));
     const [leader] = bodyOf(reply).holders;
     return leader ? { value: leader.value, token: leader.token } : null;
   }
@@ -75,7 +76,7 @@ export class Listener {
   async pick(key, options = {}) {
     demand({ key });
     const { ring = "default", stale, signal } = allow(options, "ring", "stale", "signal");
-    const pick = bodyOf(await this.#read("/v1/ring/pick", { ring, key }, { stale, signal }));
+    const pick = bodyOf(await read(this.#transport, "/v1/ring/pick", { ring, key }, { stale, signal }));
     return pick.id === null ? null : pick;
   }
 
@@ -105,11 +106,6 @@ export class Listener {
     return events(this.#transport, query, since, signal);
   }
 
-  #read(path, parameters, { stale, signal }) {
-    const query = queryOf({ ...parameters, wait: "2s" }, stale);
-    return this.#transport.repeat("GET", `${path}?${query}`, { silenceMs: READ_MS, signal });
-  }
-
   /** Changes `key`, and returns the slot. It is a POST, because proxies repeat a PUT or DELETE. */
   async #change(key, operation, options) {
     const { ifSlot, signal } = allow(options, "ifSlot", "signal");
@@ -120,5 +116,3 @@ export class Listener {
     throw failure("precondition_failed", `${key} ${why}. Nothing was changed`);
   }
 }
-
-const queryOf = (parameters, stale) => new URLSearchParams(stale ? { ...parameters, read: "stale" } : parameters);

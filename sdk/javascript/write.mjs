@@ -4,11 +4,13 @@
 // before several listeners. So a write that may have been applied is repeated only on a Unix socket.
 
 import { randomUUID } from "node:crypto";
-import { bodyOf, failure, isTemporary } from "./transport.mjs";
+import { bodyOf, failure, isTemporary, slotOf } from "./transport.mjs";
 
 /** A listener that is silent for this long has failed. A request waits for 30 s by default. */
 export const ASK_MS = 60_000;
 const REPEAT_MS = 50_000; // an agent may forget an Idempotency-Key after a minute
+// Queries and renewals change no key. Their slots would only make `get` wait in an outage.
+const NOT_A_CHANGE = /^\/v1\/(?:sql|leases\/[^/]+\/renew|locks|elections|health)\b/;
 
 /** The body of the response to a write. Throws `outcome_unknown` if it may have been applied. */
 export async function write(transport, method, path, { headers = {}, body, signal }) {
@@ -25,6 +27,7 @@ export async function write(transport, method, path, { headers = {}, body, signa
     if (!isTemporary(reply)) {
       // A rejection without a slot, such as 403, says nothing about an earlier attempt.
       if (pending && reply.status !== 200 && !reply.headers["x-trex-slot"]) break;
+      if (!NOT_A_CHANGE.test(path)) transport.remember(slotOf(reply));
       return bodyOf(reply);
     }
     transport.leave(listener);

@@ -7,6 +7,7 @@ import tempfile
 from contextlib import ExitStack
 from itertools import count, pairwise
 from pathlib import Path
+from urllib.parse import parse_qs
 
 import pytest
 
@@ -30,6 +31,10 @@ QUICKLY = {"intervalMs": 5, "lingerMs": 0}
 def page(status):
     """A proxy's own response."""
     return Reply(status, b"<html>no</html>")
+
+
+def written_at(slot):
+    return WRITTEN._replace(headers=(("x-trex-slot", str(slot)),))
 
 
 @pytest.fixture
@@ -233,6 +238,58 @@ def test_a_read_moves_on_and_can_be_stale(trex, serve):
     assert trex.do("pick", "k", stale=True) == trex.do("pick", "k") == ["a", "a:1"]
     requests = good.seen("GET config")[0], good.seen("GET ring")[0], good.seen("GET ring")[-1]
     assert ["read=stale" in each.path for each in requests] == [True, True, False]
+
+
+def at(slot, value="", status=200):
+    """The reply of a listener that has reached ``slot``."""
+    body = {"value": value, "slot": 1} if status == 200 else {"error": value, "message": "no"}
+    return Reply(status, body, (("x-trex-slot", str(slot)),))
+
+
+def levels(listener):
+    """The `read` parameter of each read of a key."""
+    queries = (parse_qs(each.path.partition("?")[2]) for each in listener.seen("GET config"))
+    return [query.get("read", ["local"])[0] for query in queries]
+
+
+@pytest.mark.parametrize("source", ["write", "lock"])
+def test_a_get_has_the_clients_writes_and_all_before_its_locks(trex, serve, source):
+    reads = [at(6, "old"), at(6, "not_found", 404), at(7, "new"), at(7, "new"), at(6), at(8, "new")]
+    listener = serve({"POST txn": [written_at(7)], "PUT locks": [FOR_LONG], "GET config": reads})
+    trex.open(listener.address)
+    if source == "write":
+        trex.do("put", "k", "new")
+    else:
+        trex.start("lock", "job").expect("holds")
+    assert trex.do("get", "k", stale=True) == ["old", 1]
+    assert [trex.do("get", "k") for _ in range(3)] == [["new", 1]] * 3
+    assert levels(listener) == ["stale", "local", "linearizable", "local", "local", "linearizable"]
+
+
+def test_a_get_remembers_no_slot_of_a_read_or_a_renewal(trex, serve):
+    routes = {"POST leases": [at(9)], "POST sql": [at(9)], "GET config": [at(9), at(2)]}
+    listener = serve(routes)
+    trex.open(listener.address).do("get", "k")
+    for path in ("/v1/leases/1/renew", "/v1/sql"):
+        trex.do("ask", "POST", path)
+    trex.do("get", "k")
+    assert levels(listener) == ["local", "local"]
+
+
+def test_in_an_outage_a_get_finds_the_listener_that_has_its_write(trex, serve):
+    lagging = serve({"POST txn": [written_at(7)], "GET config": [at(6), at(6, "behind", 503)]})
+    other = serve({"GET config": [at(7, "new"), at(6), at(7, "new")]})
+    trex.open(lagging.address, other.address).do("put", "k", "new")
+    assert trex.do("get", "k") == trex.do("get", "k") == ["new", 1]
+    assert levels(lagging) + levels(other) == ["local", "linearizable", "local", *levels(lagging)]
+
+
+def test_a_get_takes_up_the_lower_slots_of_a_new_cluster(trex, serve):
+    listener = serve({"POST txn": [written_at(70)], "GET config": [at(5)] * 3 + [at(4), at(5)]})
+    trex.open(listener.address).do("put", "k", "v")
+    for _ in range(3):
+        trex.do("get", "k")
+    assert levels(listener) == ["local", "linearizable", "local", "local", "linearizable"]
 
 
 def test_a_body_never_spoils_the_next_request(trex, serve):

@@ -4,6 +4,7 @@ from tests.mutants.tree import one
 
 SCENES = "sdk/test_scripted.py::test_"
 LOSS = "a_loss_stops_the_work_and_the_lease_is_deleted_after_it[{}-%s]"
+OWN = "a_get_has_the_clients_writes_and_all_before_its_locks[{}-%s]"
 SOCKET = "on_a_socket_it_is_repeated_only_there_with_the_same_key[{}-%s]"
 
 
@@ -104,5 +105,21 @@ MUTANTS = (
         " || RULES[name].isCondition",
         "",
         "sdk/test_javascript.py::test_a_bad_argument_throws",
+    ),
+    *in_both(
+        "forgets_its_write",
+        "a read at a lagging listener must not miss the client's own write",
+        "write",
+        OWN % "write",
+        ("transport.remember(slotOf(reply));", ";"),
+        ("c.remember(r.slot())", ""),
+    ),
+    *in_both(
+        "forgets_its_token",
+        "a read under a lock must not miss the writes of earlier holders",
+        "lock",
+        OWN % "lock",
+        ("transport.remember(reply.body.token);", ""),
+        ("c.remember(first.Token)", ""),
     ),
 )
