@@ -28,7 +28,7 @@ type LockOptions struct {
 type Work func(ctx context.Context, lock *Held) error
 
 // Lock waits for the lock, calls work, releases the lock, and returns the work's error. If the lock
-// was lost meanwhile, the error is [ErrLost].
+// was lost meanwhile, the error is [ErrLost], and also wraps the work's error.
 func (c *Client) Lock(ctx context.Context, name string, work Work, options *LockOptions) error {
 	return c.hold(ctx, "locks", name, "", work, orZero(options))
 }
@@ -178,9 +178,21 @@ func (h *Held) during(ctx context.Context, name string, work Work, renew func(co
 	switch err := work(working, h); {
 	case h.Valid():
 		return err
-	case err == nil || errors.Is(err, context.Canceled) || errors.Is(err, lost):
+	case err == nil || err == context.Canceled || err == error(lost):
 		return lost
 	default:
-		return errors.Join(lost, err)
+		return &lostDuring{lost, err}
 	}
+}
+
+// lostDuring is a lost lock with the error of its work. It never matches [context.Canceled], because
+// the loss has cancelled the work, and a caller would take that for its own shutdown.
+type lostDuring struct{ lost, work error }
+
+func (e *lostDuring) Error() string { return e.lost.Error() + "\n" + e.work.Error() }
+func (e *lostDuring) As(target any) bool {
+	return errors.As(e.lost, target) || errors.As(e.work, target)
+}
+func (e *lostDuring) Is(target error) bool {
+	return target != context.Canceled && (errors.Is(e.lost, target) || errors.Is(e.work, target))
 }

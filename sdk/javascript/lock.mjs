@@ -112,7 +112,9 @@ async function whileHeld(reply, renew, work, { name, lease, ttlMs, signal }) {
     return result;
   } catch (error) {
     // Node's own functions wrap the reason of a signal in an AbortError.
-    throw stop.signal.aborted && error?.name === "AbortError" ? stop.signal.reason : error;
+    const cause = stop.signal.aborted && error?.name === "AbortError" ? stop.signal.reason : error;
+    if (held() || cause === over.signal.reason) throw cause;
+    throw Object.assign(failure("lost", over.signal.reason.message), { cause });
   } finally {
     signal?.removeEventListener("abort", forward);
     lose(); // before the lease is deleted, and another client gets the lock

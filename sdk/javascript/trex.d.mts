@@ -135,7 +135,8 @@ export class Listener {
 
   /**
    * Waits for the lock, runs `work`, and releases the lock. If the lock was lost meanwhile, it
-   * throws an error with the code `lost`. Others can read `value`.
+   * throws an error with the code `lost`, whose `cause` is any error of the work. Others can read
+   * `value`.
    */
   lock<T>(
     name: string,

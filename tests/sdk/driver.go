@@ -24,12 +24,13 @@ type command struct {
 		IfSlot, WaitMs, LingerMs            *int64
 		TTLMs, IntervalMs, TimeoutMs, Since int64
 		Failures                            int
-		Ring                                string
+		Ring, Writes                        string
 		Stale                               bool
 	}
 	abort  func()
 	finish chan struct{}
 	lock   atomic.Pointer[trex.Held]
+	why    atomic.Value
 }
 
 var (
@@ -67,6 +68,11 @@ func check(context.Context) error {
 func (c *command) work(ctx context.Context, lock *trex.Held) error {
 	c.lock.Store(lock)
 	emit(c.ID, "holds", lock.Token)
+	if c.Options.Writes != "" {
+		if _, err := client.Load().Put(ctx, c.Options.Writes, "", nil); err != nil {
+			return err
+		}
+	}
 	select {
 	case <-ctx.Done():
 		emit(c.ID, "stop", nil)
@@ -101,6 +107,8 @@ func (c *command) perform(ctx context.Context) (result any, err error) {
 		close(c.target().finish)
 	case "held":
 		result = c.target().lock.Load().Valid()
+	case "why":
+		result = c.target().why.Load()
 	case "health":
 		health.Store(a)
 	case "get":
@@ -174,10 +182,12 @@ func main() {
 		calls.Store(c.ID, c)
 		go func() {
 			result, err := c.perform(ctx)
-			if own, ok := errors.AsType[*trex.Error](err); ok {
-				emit(c.ID, "failed", own.Code)
-			} else if errors.Is(err, context.Canceled) {
+			c.why.Store(fmt.Sprint(err))
+			own, isOwn := errors.AsType[*trex.Error](err)
+			if errors.Is(err, context.Canceled) && !(isOwn && own.Is(trex.ErrOutcomeUnknown)) {
 				emit(c.ID, "failed", "aborted")
+			} else if isOwn {
+				emit(c.ID, "failed", own.Code)
 			} else if err != nil {
 				emit(c.ID, "failed", err.Error())
 			} else {

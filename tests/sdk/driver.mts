@@ -2,10 +2,11 @@
 // TypeScript checks this file, so the package's types must fit what the scenes see.
 
 import { createInterface } from "node:readline";
+import { inspect } from "node:util";
 import { Listener, type Health, type Held } from "../../sdk/javascript/trex.mjs";
 
-type Command = { id: number; call: string; args: string[]; options: object; body?: unknown };
-type Call = { stop: AbortController; finish: PromiseWithResolvers<void>; lock?: Held };
+type Command = { id: number; call: string; args: string[]; options: { writes?: string }; body?: unknown };
+type Call = { stop: AbortController; finish: PromiseWithResolvers<void>; lock?: Held; error?: Error };
 
 const calls = new Map<number, Call>();
 let trex: Listener;
@@ -21,12 +22,14 @@ async function check(): Promise<Health> {
 }
 
 async function perform({ id, call, args: [a, b, ...rest], body, ...command }: Command, own: Call) {
-  const options = { ...command.options, signal: own.stop.signal };
+  const { writes, ...given } = command.options;
+  const options = { ...given, signal: own.stop.signal };
   const work = async (lock: Held) => {
     own.lock = lock;
     const stopped = () => emit(id, "stop");
     lock.signal.addEventListener("abort", stopped);
     emit(id, "holds", lock.token satisfies number);
+    if (writes) await trex.put(writes, "", { signal: lock.signal });
     await own.finish.promise;
     lock.signal.removeEventListener("abort", stopped);
   };
@@ -39,6 +42,8 @@ async function perform({ id, call, args: [a, b, ...rest], body, ...command }: Co
       return calls.get(Number(a))!.finish.resolve();
     case "held":
       return calls.get(Number(a))!.lock!.held();
+    case "why":
+      return inspect(calls.get(Number(a))!.error);
     case "health":
       return void (health = a);
     case "get":
@@ -73,7 +78,10 @@ for await (const line of createInterface({ input: process.stdin })) {
   calls.set(command.id, own);
   perform(command, own).then(
     (value) => emit(command.id, "done", value),
-    (error) => emit(command.id, "failed", error.name === "AbortError" ? "aborted" : (error.code ?? error.stack)),
+    (error) => {
+      own.error = error;
+      emit(command.id, "failed", error.name === "AbortError" ? "aborted" : (error.code ?? error.stack));
+    },
   );
 }
 process.exit();

@@ -81,6 +81,18 @@ def test_a_loss_stops_the_work_and_the_lease_is_deleted_after_it(trex, serve, re
     listener.seen("DELETE leases", deleted + 1)
 
 
+@pytest.mark.parametrize("is_lost", [True, False], ids=["lost", "held"])
+def test_a_loss_outranks_the_works_error_which_is_its_cause(trex, serve, is_lost):
+    listener = serve({"PUT elections": [FOR_LONG], "POST txn": [SILENCE if is_lost else RESET]})
+    lead = trex.open(listener.address).start("elect", "job", "me", ttlMs=900, writes="k")
+    lead.expect("holds")
+    if is_lost:
+        listener.seen("POST txn", 1)
+        listener.routes["PUT elections"] = [ENDED]
+    assert lead.finish() == ("failed", "lost" if is_lost else "outcome_unknown")
+    assert "write may have been applied" in lead.tell("why")
+
+
 def test_a_holder_renews_through_faults_without_following_retry_after(trex, serve):
     busy = refusal(503, "busy", retry_after="3600")
     listener = serve({"PUT locks": [FOR_LONG, RESET, busy, page(502), busy, FOR_LONG]})

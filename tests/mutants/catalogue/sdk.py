@@ -122,4 +122,12 @@ MUTANTS = (
         ("transport.remember(reply.body.token);", ""),
         ("c.remember(first.Token)", ""),
     ),
+    *in_both(
+        "hides_a_loss_behind_the_works_error",
+        "a lost lock always ends with the code lost",
+        "lock",
+        "a_loss_outranks_the_works_error_which_is_its_cause[{}-lost]",
+        ("if (held() || cause === over.signal.reason) throw", "throw"),
+        ("return &lostDuring{lost, err}", "return err"),
+    ),
 )
