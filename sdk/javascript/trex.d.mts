@@ -182,8 +182,8 @@ export class Listener {
   /** As `watch`, for any query of /v1/changes. */
   events(query: string, since?: number, signal?: AbortSignal): AsyncGenerator<Changes, void>;
 
-  /** The ring as it is now, and again after each change. It can pick without a request. */
-  follow(name?: string): AsyncGenerator<Ring, void>;
+  /** The ring as it is now, and again after each change, until `signal`. It picks without a request. */
+  follow(name?: string, options?: ReadOptions): AsyncGenerator<Ring, void>;
 
   /**
    * Sends any request, with `body` as JSON. A GET is repeated until a listener responds. Anything

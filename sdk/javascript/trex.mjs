@@ -1,12 +1,11 @@
 // A client of TRex's HTTP API. trex.d.mts has its types, and describes each method.
 
-import { isDeepStrictEqual } from "node:util";
-import { STREAM_MS, events } from "./events.mjs";
+import { events } from "./events.mjs";
+import { follow } from "./follow.mjs";
 import { hold } from "./lock.mjs";
 import { allow, demand } from "./options.mjs";
 import { queryOf, read, readOwn } from "./read.mjs";
 import { register } from "./register.mjs";
-import { Ring } from "./ring.mjs";
 import { Transport, bodyOf, failure } from "./transport.mjs";
 import { ASK_MS, write } from "./write.mjs";
 
@@ -86,20 +85,8 @@ export class Listener {
     return bodyOf(await this.#transport.repeat(method, path, options));
   }
 
-  async *follow(name = "default") {
-    let slot = 0;
-    let known, ring;
-    for (;;) {
-      // The response comes as soon as the ring has changed after `slot`, or else after the wait.
-      const path = `/v1/ring/members?ring=${encodeURIComponent(name)}&after=${slot}&wait=15s`;
-      const answer = bodyOf(await this.#transport.repeat("GET", path, { silenceMs: STREAM_MS }));
-      const { as_of, ...content } = answer;
-      slot = as_of;
-      if (isDeepStrictEqual(content, known)) continue;
-      known = content;
-      ring = new Ring(answer, ring);
-      yield ring;
-    }
+  async *follow(name = "default", options = {}) {
+    yield* follow(this.#transport, name, allow(options, "stale", "signal"));
   }
 
   events(query, since = 0, signal) {

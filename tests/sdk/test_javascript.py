@@ -8,7 +8,7 @@ import subprocess
 
 from tests.listeners.writes.languages import javascript, needs_node
 from tests.sdk.drivers import EVENT_S
-from tests.sdk.scripted import OK, RESET, Reply, refusal, scripted
+from tests.sdk.scripted import OK, RESET, SILENCE, Reply, refusal, scripted
 
 pytestmark = needs_node
 SLIPS = (
@@ -103,3 +103,17 @@ def test_a_proxy_in_the_environment_is_ignored():
     with scripted({"GET config": [Reply(200, {"lease": 2})]}) as listener, scripted({}) as proxy:
         variables = {"http_proxy": proxy.address, "no_proxy": "", "NO_PROXY": ""}
         assert run(program, listener.address, NODE_USE_ENV_PROXY="1", **variables) == ["2"]
+
+
+def test_a_router_can_start_stale_and_exits_at_its_signal():
+    program = """
+        const stop = new AbortController();
+        for await (const ring of trex.follow("web", { stale: true, signal: stop.signal })) {
+          console.log(ring.slot);
+          setTimeout(() => stop.abort(), 50);
+        }
+    """
+    empty = Reply(200, {"as_of": 4, "tokens_per_weight": 8, "members": []})
+    with scripted({"GET ring": [empty, SILENCE]}) as listener:
+        assert run(program, listener.address) == ["4"]
+    assert "read=stale" in listener.seen("GET ring")[0].path
