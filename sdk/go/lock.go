@@ -58,6 +58,9 @@ func (c *Client) hold(ctx context.Context, route, name, value string, work Work,
 		}
 	}
 	limit(firstReplyTime)
+	// If others are ahead, the lock is not free for this call.
+	leave := c.lines.join(waiting, route+"/"+name, func() { limit(0) })
+	defer leave()
 	hasWorked := false
 	err = c.withLeases(waiting, ttl, func(lease int64) error {
 		path := fmt.Sprintf("/v1/%s/%s?lease=%d", route, url.PathEscape(name), lease)
@@ -68,6 +71,7 @@ func (c *Client) hold(ctx context.Context, route, name, value string, work Work,
 			return err
 		}
 		timer.Stop()
+		leave() // not after the work, which may hang although the lock is lost
 		hasWorked = true
 		c.remember(first.Token) // a token is the slot of its grant
 		q.silence, q.maxPause = ttl/6, shortPause

@@ -40,6 +40,7 @@ var (
 // is safe for concurrent use, and logs the failures that it retries with [slog].
 type Client struct {
 	listeners []*listener
+	lines     lines
 	current   atomic.Pointer[listener]
 	known     atomic.Pointer[int64] // the highest slot of its writes and locks. Each replaces the pointer
 }
@@ -72,7 +73,7 @@ func NewTLS(credentials string, addresses ...string) (*Client, error) {
 	if _, err := tlsConfig(credentials); err != nil { // a wrong directory fails now
 		return nil, err
 	}
-	c := &Client{}
+	c := &Client{lines: lines{of: map[string][]chan struct{}{}}}
 	for _, address := range addresses {
 		l, err := listenerAt(address, credentials)
 		if err != nil {

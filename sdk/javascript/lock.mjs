@@ -1,6 +1,7 @@
 // Locks and elections, by the rules in ../README.md. Programs use them through trex.mjs.
 
 import { TTL_MS, withLease } from "./lease.mjs";
+import { Place } from "./lines.mjs";
 import { PAUSE_MS, bodyOf, failure, pause } from "./transport.mjs";
 
 const CHECK_MS = 250; // timers stand still while the machine sleeps, so none may be long
@@ -15,6 +16,9 @@ function leftMs({ body, sent }) {
 /** Waits for its turn, runs `work`, and releases. `kind` is "lock" or "election". */
 export async function hold(transport, kind, name, work, { value, ttlMs = TTL_MS, waitMs, signal }) {
   using wait = new Wait(name, waitMs, signal);
+  using place = new Place(transport.lines, `${kind}/${name}`);
+  if (place.isBehind) wait.limit(); // others are ahead, so the lock is not free for this call
+  await place.reachFront(wait.signal);
   // A longer pause than a third of the lease's time would risk the place in the queue.
   const waiting = { silenceMs: ttlMs / 2, pauseMsMax: ttlMs / 3, signal: wait.signal };
   const renewing = { silenceMs: ttlMs / 6, pauseMsMax: PAUSE_MS };
@@ -26,6 +30,7 @@ export async function hold(transport, kind, name, work, { value, ttlMs = TTL_MS,
       const reply = await turn((query) => put(query, waiting), wait);
       if (!reply) return null;
       wait.end();
+      place.leave(); // not after the work, which may hang although the lock is lost
       transport.remember(reply.body.token); // a token is the slot of its grant
       const renew = (until) => put("", { ...renewing, signal: until });
       return { result: await whileHeld(reply, renew, work, { name, lease, ttlMs, signal }) };

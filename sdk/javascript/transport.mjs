@@ -70,6 +70,8 @@ export class Transport {
   #credentials;
   /** Has the highest `slot` of this client's writes and locks. Each of them replaces the object. */
   known = { slot: 0 };
+  /** This client's waiters for each lock and election. */
+  lines = new Map();
 
   constructor(addresses, credentials) {
     if (addresses.length === 0) throw invalid("Pass at least one address");

@@ -25,7 +25,7 @@ type command struct {
 		TTLMs, IntervalMs, TimeoutMs, Since int64
 		Failures                            int
 		Ring, Writes                        string
-		Stale                               bool
+		Stale, IsBrief                      bool
 	}
 	abort  func()
 	finish chan struct{}
@@ -72,6 +72,9 @@ func (c *command) work(ctx context.Context, lock *trex.Held) error {
 		if _, err := client.Load().Put(ctx, c.Options.Writes, "", nil); err != nil {
 			return err
 		}
+	}
+	if c.Options.IsBrief {
+		return nil
 	}
 	select {
 	case <-ctx.Done():

@@ -5,7 +5,7 @@ import { createInterface } from "node:readline";
 import { inspect } from "node:util";
 import { Listener, type Health, type Held } from "../../sdk/javascript/trex.mjs";
 
-type Command = { id: number; call: string; args: string[]; options: { writes?: string }; body?: unknown };
+type Command = { id: number; call: string; args: string[]; options: { writes?: string; isBrief?: boolean }; body?: unknown };
 type Call = { stop: AbortController; finish: PromiseWithResolvers<void>; lock?: Held; error?: Error };
 
 const calls = new Map<number, Call>();
@@ -22,7 +22,7 @@ async function check(): Promise<Health> {
 }
 
 async function perform({ id, call, args: [a, b, ...rest], body, ...command }: Command, own: Call) {
-  const { writes, ...given } = command.options;
+  const { writes, isBrief, ...given } = command.options;
   const options = { ...given, signal: own.stop.signal };
   const work = async (lock: Held) => {
     own.lock = lock;
@@ -30,7 +30,7 @@ async function perform({ id, call, args: [a, b, ...rest], body, ...command }: Co
     lock.signal.addEventListener("abort", stopped);
     emit(id, "holds", lock.token satisfies number);
     if (writes) await trex.put(writes, "", { signal: lock.signal });
-    await own.finish.promise;
+    if (!isBrief) await own.finish.promise;
     lock.signal.removeEventListener("abort", stopped);
   };
   switch (call) {

@@ -3,8 +3,8 @@
 A *driver* is a small program that reads one JSON command from each line of its input, makes that
 call concurrently, and prints its events. A call ends with the event ``done`` and its result, or
 with ``failed`` and an error code. The work under a lock prints ``holds``, and ``stop`` when it is
-told to stop, but returns only at the command ``finish``. With the option ``writes``, it first
-writes that key, and fails if that write does. Options have JavaScript's names.
+told to stop, but returns only at the command ``finish``, unless it has the option ``isBrief``. With
+``writes``, it first writes that key, and fails if that write does. Options have JavaScript's names.
 """
 
 from __future__ import annotations

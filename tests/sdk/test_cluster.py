@@ -69,6 +69,18 @@ def test_the_queue_is_shared_with_python_and_survives_a_reload(trex, site, agent
     client.delete(name)
 
 
+def test_a_thousand_waiters_are_served_and_no_other_holder_loses_its_lock(trex, agent, name):
+    others = [trex.open(agent.address).start("lock", f"{name}/{each}") for each in range(5)]
+    for other in others:
+        other.expect("holds")
+    waiters = [trex.start("lock", name, isBrief=True) for _ in range(1000)]
+    until(lambda: all(each.events.qsize() == 2 for each in waiters), 5 * SOON_S, explain=trex.log)
+    assert len({each.expect("holds") for each in waiters}) == len(waiters)
+    assert {each.next() for each in waiters} | {each.finish() for each in others} == {
+        ("done", None)
+    }
+
+
 def test_a_strict_member_is_picked_only_while_it_passes(trex, site, agent):
     client, ring = site.client, uuid4().hex[:8]
     client.rings.create(ring, prefix=f"web/{ring}/")

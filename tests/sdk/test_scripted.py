@@ -159,6 +159,31 @@ def test_no_wait_gets_a_free_lock_and_never_ends_the_work(trex, serve):
     assert lock.events.empty() and lock.finish() == ("done", None)
 
 
+def test_sixteen_calls_are_queued_and_the_others_wait_in_order_without_a_lease(trex, serve):
+    listener = serve({"PUT elections": [SILENCE], "PUT locks": [FOR_LONG]})
+    trex.open(listener.address)
+
+    def start(value, **options):
+        return trex.start("elect", "job", value, ttlMs=HOUR_MS, **options)
+
+    queued = [start("early") for _ in range(16)]
+    listener.seen("PUT elections", 16)
+    behind = {}
+    for value in ("first", "aborted", "second", "third"):
+        behind[value] = start(value)
+        assert start("late", waitMs=20).expect("failed") == "timeout"
+    behind["aborted"].tell("abort")
+    assert behind["aborted"].expect("failed") == "aborted"
+    assert len(listener.seen("POST leases")) == 16
+    trex.start("lock", "job").expect("holds")  # a lock has its own queue
+
+    # One call leaves the queue, and each that is granted the lead makes room while it still works.
+    listener.routes["PUT elections"] = [FOR_LONG]
+    queued[3].tell("abort")
+    values = [each.body["value"] for each in listener.seen("PUT elections", 19)[16:]]
+    assert values == ["first", "second", "third"]
+
+
 # --- writes ---------------------------------------------------------------------------------------
 
 

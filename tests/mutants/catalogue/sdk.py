@@ -130,4 +130,12 @@ MUTANTS = (
         ("if (held() || cause === over.signal.reason) throw", "throw"),
         ("return &lostDuring{lost, err}", "return err"),
     ),
+    *in_both(
+        "queues_every_waiter",
+        "too many waiters in the cluster's queue would crowd out the renewals of holders",
+        "lines",
+        "sixteen_calls_are_queued_and_the_others_wait_in_order_without_a_lease[{}]",
+        ("QUEUED_MAX = 16", "QUEUED_MAX = 1000"),
+        ("queuedMax = 16", "queuedMax = 1000"),
+    ),
 )
