@@ -41,7 +41,8 @@ class UnknownOutcomeError(RefusedError):
     None if this process cannot learn the result."""
 
     def __init__(self, why: str, advice: str, later: Attempt | None = None) -> None:
-        super().__init__(504, "outcome_unknown", f"The write may have been done: {why}. {advice}")
+        message = f"The write may have been done: {why}. {advice}"
+        super().__init__(504, "outcome_unknown", message, retry=advice == REPEAT_IT)
         self.later: Final = later
 
 

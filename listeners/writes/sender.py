@@ -16,6 +16,7 @@ import msgspec
 from trex_paxos.client.driver.driver import Driver, grant_held_by, lease_left_ms, submit_for
 from trex_paxos.client.holding.old_voters import check_voters
 from trex_paxos.core.access import Grant
+from trex_paxos.core.access.outside import EXPIRY_REFUSALS
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.metadata.awaited import awaited
 from trex_paxos.core.metadata.commands import (
@@ -217,7 +218,8 @@ class WriteSender:
         """The response to a request of the driver that has failed."""
         if isinstance(error, Unauthorized):
             own = "agent's credentials" if self.agent else _OF_LISTENER
-            return RefusedError(403, "forbidden", f"The {own} do not allow this: {error}")
+            why = f"The {own} do not allow this: {error}"
+            return RefusedError(403, "forbidden", why, retry=why.endswith(EXPIRY_REFUSALS))
         if isinstance(error, TooLarge):
             return RefusedError(413, "too_large", str(error))
         if had_no_effect(error):

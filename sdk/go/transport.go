@@ -34,6 +34,7 @@ const (
 var (
 	nameInPath = regexp.MustCompile(`^/v1/(?:config|members|locks|elections|registrations|health)/([^?]+)`)
 	expired    = regexp.MustCompile(`certificate.* has expired`)
+	sameKey    = regexp.MustCompile(`Idempotency-Key`)
 )
 
 // Client sends requests to one of its addresses, and moves on to the next when that one fails. It
@@ -166,7 +167,16 @@ func (r reply) has(code string) bool { return errors.Is(r.err, &Error{Code: code
 // isTemporary reports whether the same request may succeed later. An expired certificate may soon
 // be renewed.
 func (r reply) isTemporary() bool {
-	return r.status >= 500 || r.status == 408 || r.status == 429 || r.status == 403 && expired.MatchString(r.err.Error())
+	return r.status >= 500 || r.status == 408 || r.status == 429 || r.status == 403 && r.saysRetry(expired)
+}
+
+// saysRetry returns the error's field "retry". Without that field, as from 0.15.0, it looks for words.
+func (r reply) saysRetry(words *regexp.Regexp) bool {
+	var body struct{ Retry *bool }
+	if json.Unmarshal(r.body, &body) == nil && body.Retry != nil {
+		return *body.Retry
+	}
+	return words.MatchString(r.err.Error())
 }
 
 // attempt sends q once. With status 200 it passes the body to consume, whose error fails the attempt.

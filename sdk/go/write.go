@@ -6,7 +6,6 @@ import (
 	"errors"
 	"net/http"
 	"regexp"
-	"strings"
 	"time"
 )
 
@@ -66,9 +65,9 @@ func (c *Client) write(ctx context.Context, q request) reply {
 // Only TRex promises that 503 means "not done". Some proxies send it after forwarding a request.
 func (r reply) mayBeApplied() bool { return r.status >= 500 && (r.status != 503 || r.isForeign) }
 
-// A listener that can still learn an unknown outcome says to repeat the Idempotency-Key.
+// A listener says whether it can still learn an unknown outcome.
 func (r reply) isWorthRepeating() bool {
-	return !r.isForeign && (!r.has("outcome_unknown") || strings.Contains(r.err.Error(), "Idempotency-Key"))
+	return !r.isForeign && (!r.has("outcome_unknown") || r.saysRetry(sameKey))
 }
 
 // since is like time.Since. The monotonic clock stops while the machine sleeps, and the wall clock

@@ -33,7 +33,7 @@ export function bodyOf({ status, body }) {
 
 /** True if the same request may succeed later. An expired certificate may soon be renewed. */
 export function isTemporary({ status, body }) {
-  if (status === 403) return /certificate.* has expired/.test(body.message);
+  if (status === 403) return body.retry ?? /certificate.* has expired/.test(body.message); // 0.15.0 has only words
   return status >= 500 || status === 408 || status === 429;
 }
 

@@ -44,6 +44,6 @@ export async function write(transport, method, path, { headers = {}, body, signa
 /** Only TRex promises that 503 means "not done". Some proxies send it after forwarding a request. */
 const mayBeApplied = ({ status, isForeign }) => status >= 500 && (status !== 503 || isForeign);
 
-/** A listener that can still learn an unknown outcome says to repeat the Idempotency-Key. */
+/** A listener says whether it can still learn an unknown outcome. 0.15.0 says so only in words. */
 const isWorthRepeating = ({ body, isForeign }) =>
-  !isForeign && (body.error !== "outcome_unknown" || body.message.includes("Idempotency-Key"));
+  !isForeign && (body.error !== "outcome_unknown" || (body.retry ?? body.message.includes("Idempotency-Key")));

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import ipaddress
 import os
+import re
 import ssl
 import time
 from contextlib import suppress
@@ -20,7 +21,7 @@ from tests.helpers.company import Issued, replaced
 from tests.helpers.outside import authority, mark_of, rule_for
 from tests.runtime.secured import OLD, client, logged, tls_of
 from tests.voters.archive.scenes import CONFIG
-from trex_paxos.core.access.outside import OutsideRules, RuleKeys, rule_text
+from trex_paxos.core.access.outside import EXPIRY_REFUSALS, OutsideRules, RuleKeys, rule_text
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.runtime.http import guard
@@ -34,6 +35,8 @@ DAY_S = 86400
 TOKEN = b"a-token-of-enough-characters"
 ROOT, OTHER = Issued("root", left_s=20 * DAY_S), Issued("other")
 TEAM = Issued("team", ROOT, 10 * DAY_S)
+EXPIRED = re.compile("certificate.* has expired")
+"""The words after which the packages of 0.15.0 retry."""
 
 
 class Port:
@@ -74,7 +77,9 @@ class Port:
         try:
             return self.guard.admit(Presented(session, None, None)).name
         except RefusedError as refusal:
-            return f"{refusal.status} {refusal}"
+            verdict, is_retried = f"{refusal.status} {refusal}", refusal.retry is True
+        assert is_retried == bool(EXPIRED.search(verdict))
+        return verdict
 
 
 def later(monkeypatch, days):
@@ -112,6 +117,10 @@ def test_an_open_or_resumed_connection_needs_its_authority(
     later(monkeypatch, days)
     for session in (*sessions, port.connect()):
         assert words in port.verdict(session)
+
+
+def test_the_packages_of_the_last_release_recognize_each_expiry():
+    assert all(map(EXPIRED.search, EXPIRY_REFUSALS))
 
 
 def test_a_resumed_session_whose_chain_is_forgotten_is_refused(tmp_path, monkeypatch):

@@ -250,6 +250,21 @@ def test_a_write_is_given_up_before_its_key_can_be_forgotten(trex, serve):
     assert last.time_s - first.time_s < 60
 
 
+@pytest.mark.parametrize("retry", [True, False, None])
+def test_a_field_decides_on_a_retry_and_words_only_without_it(trex, serve, retry):
+    def error(status, code, words):
+        if retry is None:
+            return refusal(status, code, words)
+        return Reply(status, {"error": code, "message": "no" if retry else words, "retry": retry})
+
+    expired = error(403, "forbidden", "your certificate has expired")
+    unknown = error(504, "outcome_unknown", REPEAT_IT)
+    agent = serve({"GET config": [expired, OK], "POST txn": [unknown, WRITTEN]}, is_unix=True)
+    trex.open(agent.address)
+    calls = trex.start("ask", "GET", "/v1/config"), trex.start("put", "k", "v")
+    assert [each.next()[0] for each in calls] == ["failed" if retry is False else "done"] * 2
+
+
 def test_a_proxys_own_rejection_is_final(trex, serve):
     routes = "POST txn", "GET config", "GET changes", "PUT locks", "PUT registrations"
     calls = ("put", "k", "v"), ("get", "k"), ("watch", ""), ("lock", "job"), ("register", "web")

@@ -130,7 +130,7 @@ class ServiceCalls:
                 values.append(msgspec.Raw(result.value))
                 continue
             if isinstance(result, Raised):
-                failure = CallFailure("raised", result.message, result.name)
+                failure = CallFailure("raised", result.message, exception=result.name)
             else:
                 failure = CallFailure("result_lost", f"The method ran, but {result.why}")
             return Response(encode(failure), 424, headers, JSON)

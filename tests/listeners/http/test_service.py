@@ -213,7 +213,8 @@ async def test_a_certificate_that_expires_ends_its_streams(backbone, serving, mo
             monkeypatch.setattr(guard, "time", Mock(time=lambda: reader.holder.not_after_s))
             answer = await web.ask("/v1/config/a")
             assert answer.error == (403, "forbidden")
-            assert "expired" in answer.json["message"]
+            assert answer.json["retry"] is True
+            assert "certificate has expired" in answer.json["message"], "for the packages of 0.15.0"
             await stream.reader.read()  # it ends
 
 

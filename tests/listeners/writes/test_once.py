@@ -98,7 +98,8 @@ async def test_a_repeat_learns_an_outcome_that_was_unknown(web, client, monkeypa
         for _ in range(2):
             answer = await until_unknown(web, key)
             assert answer.error == UNKNOWN and "retry-after" not in answer.headers
-            assert "same Idempotency-Key" in answer.json["message"]
+            assert answer.json["retry"] is True
+            assert "same Idempotency-Key" in answer.json["message"], "for the packages of 0.15.0"
     lease = (await web.post("leases", LEASE, **key)).json["lease"]
     assert {each.id for each in await client.leases()} == {lease, *(each.id for each in before)}
 
@@ -107,6 +108,7 @@ async def test_without_a_key_an_unknown_outcome_has_its_error_too(web, monkeypat
     async with answers_withheld(monkeypatch):
         answer = await until_unknown(web, {})
     assert answer.error == UNKNOWN and "Read the state" in answer.json["message"]
+    assert answer.json["retry"] is False and "Idempotency-Key" not in answer.json["message"]
     await web.grant()  # no command of this test is under way after it
 
 

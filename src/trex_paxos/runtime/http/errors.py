@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 import msgspec
+from msgspec import UNSET, UnsetType
 from starlette.responses import Response
 
 JSON: Final = "application/json"
@@ -17,30 +18,44 @@ RETRY_AFTER_S: Final = 1
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """Why there is no answer: `error` for programs, `message` for people."""
+    """Why there is no answer: `error` for programs, `message` for people. With status 403, `retry`
+    is true if a certificate has expired, so that the request can succeed after its renewal. With
+    504, it is true if a request with the same Idempotency-Key can still learn the outcome here."""
 
     error: str
     message: str
+    retry: bool | UnsetType = UNSET
 
 
 class RefusedError(Exception):
     """An error that is sent to the client as ``status`` and a :class:`Failure`. After 429 or 503
-    the client may retry."""
+    the client may retry.
+
+    The packages of 0.15.0 do not know ``retry``. Where it is true, they need "certificate" and then
+    "has expired", or "Idempotency-Key", in the message.
+    """
 
     def __init__(
-        self, status: int, reason: str, message: str, headers: Mapping[str, str] | None = None
+        self,
+        status: int,
+        reason: str,
+        message: str,
+        headers: Mapping[str, str] | None = None,
+        *,
+        retry: bool | UnsetType = UNSET,
     ) -> None:
         super().__init__(message)
         self.status: Final = status
         self.reason: Final = reason
         self.headers: Final = dict(headers or {})
+        self.retry: Final = retry
 
     def response(self) -> Response:
         """This error as an ASGI response."""
         headers = {**PLAIN, **self.headers}
         if self.status in (429, 503):
             headers["retry-after"] = str(RETRY_AFTER_S)
-        body = msgspec.json.encode(Failure(self.reason, str(self)))
+        body = msgspec.json.encode(Failure(self.reason, str(self), self.retry))
         return Response(body, self.status, headers, JSON)
 
 
