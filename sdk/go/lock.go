@@ -34,7 +34,11 @@ func (c *Client) Lock(ctx context.Context, name string, work Work, options *Lock
 }
 
 // Elect is like [Client.Lock], for the lead in an election. Others read value with [Client.Leader].
+// It must be UTF-8.
 func (c *Client) Elect(ctx context.Context, name, value string, work Work, options *LockOptions) error {
+	if err := checkText("value", value); err != nil {
+		return err
+	}
 	return c.hold(ctx, "elections", name, value, work, orZero(options))
 }
 

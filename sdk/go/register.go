@@ -5,8 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
+	"maps"
 	"net/url"
+	"slices"
 	"time"
 )
 
@@ -68,8 +69,9 @@ func (o RegisterOptions) withDefaults() (_ RegisterOptions, err error) {
 // When ctx is done, it takes the member out of service, and returns nil once the server can stop. It
 // returns [ErrNotFound] if an operator removes the member.
 func (c *Client) Register(ctx context.Context, id string, fields Fields, check Check, options *RegisterOptions) error {
+	texts := slices.AppendSeq([]string{fields.Address, fields.Ring, fields.Zone}, maps.Keys(fields.Attributes))
 	o, err := orZero(options).withDefaults()
-	if err != nil {
+	if err = cmp.Or(err, checkText("field", slices.AppendSeq(texts, maps.Values(fields.Attributes))...)); err != nil {
 		return err
 	}
 	err = c.withLeases(ctx, o.TTL, func(lease int64) error {
@@ -118,7 +120,7 @@ func (m member) join(ctx context.Context) error {
 		case !r.has("exists"):
 			return r.err
 		case isFirst:
-			slog.Warn("trex: waiting for the id", "why", r.err)
+			m.client.warn("waiting for the id", "why", r.err)
 		}
 		sleep(ctx, m.Interval)
 	}

@@ -21,6 +21,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -28,7 +29,8 @@ import (
 const (
 	shortPause = 250 * time.Millisecond // before a request is repeated, unless Retry-After asks for more
 	longPause  = 30 * time.Second
-	maxAge     = 10 // seconds. A listener whose state is older is cut off from the voters
+	maxAge     = 10               // seconds. A listener whose state is older is cut off from the voters
+	calmTime   = 10 * time.Second // in an outage, some requests can succeed between those that fail
 )
 
 var (
@@ -38,8 +40,12 @@ var (
 )
 
 // Client sends requests to one of its addresses, and moves on to the next when that one fails. It
-// is safe for concurrent use, and logs the failures that it retries with [slog].
+// is safe for concurrent use.
 type Client struct {
+	// Logger gets one warning for each outage of an address, and for each wait for an id. Set it before
+	// the first call. Default: [slog.Default].
+	Logger *slog.Logger
+
 	listeners []*listener
 	lines     lines
 	current   atomic.Pointer[listener]
@@ -58,9 +64,14 @@ func (c *Client) remember(slot int64) {
 // listener is a listener's address, or an agent's socket.
 type listener struct {
 	url    string
+	name   string // for the log, so without a password
 	isUnix bool
 	client *http.Client
 	next   *listener
+
+	mutex     sync.Mutex
+	isFailing bool // the last request has failed
+	failedAt  time.Time
 }
 
 // New returns a client. Each address is unix:PATH, such as the agent's socket, or a listener's URL.
@@ -95,15 +106,17 @@ func listenerAt(address, credentials string) (*listener, error) {
 	noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	l := &listener{url: strings.TrimSuffix(address, "/"), client: &http.Client{Transport: transport, CheckRedirect: noRedirect}}
 	if socket, ok := strings.CutPrefix(address, "unix:"); ok && socket != "" {
-		l.url, l.isUnix = "http://localhost", true
+		l.url, l.name, l.isUnix = "http://localhost", socket, true
 		transport.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "unix", socket)
 		}
 		return l, nil
 	}
-	if u, err := url.Parse(address); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+	u, err := url.Parse(address)
+	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
 		return nil, ErrInvalid.because("an address must be unix:PATH, http://HOST:PORT or https://HOST:PORT, not %q", address)
 	}
+	l.name = u.Host
 	transport.DialTLSContext = func(ctx context.Context, network, host string) (net.Conn, error) {
 		config, err := tlsConfig(credentials) // for each connection, because the files get renewed
 		if err != nil {
@@ -129,6 +142,24 @@ func tlsConfig(credentials string) (*tls.Config, error) {
 
 // leave stops using l, unless another request has already done that.
 func (c *Client) leave(l *listener) { c.current.CompareAndSwap(l, l.next) }
+
+func (c *Client) warn(message string, fields ...any) {
+	cmp.Or(c.Logger, slog.Default()).Warn("trex: "+message, fields...)
+}
+
+// note logs r if it is the first failure of an outage. An outage is over when the listener has
+// responded again, and has not failed for a while.
+func (c *Client) note(l *listener, r reply) {
+	l.mutex.Lock()
+	isFirst := r.isTemporary() && !l.isFailing && time.Since(l.failedAt) > calmTime
+	if l.isFailing = r.isTemporary(); l.isFailing {
+		l.failedAt = time.Now()
+	}
+	l.mutex.Unlock()
+	if isFirst {
+		c.warn("requests are failing", "address", l.name, "why", r.err)
+	}
+}
 
 type request struct {
 	method, path string
@@ -181,6 +212,14 @@ func (r reply) saysRetry(words *regexp.Regexp) bool {
 
 // attempt sends q once. With status 200 it passes the body to consume, whose error fails the attempt.
 func (c *Client) attempt(ctx context.Context, l *listener, q request, consume func(io.Reader) ([]byte, error)) reply {
+	r := c.exchange(ctx, l, q, consume)
+	if ctx.Err() == nil && r.status != 0 {
+		c.note(l, r)
+	}
+	return r
+}
+
+func (c *Client) exchange(ctx context.Context, l *listener, q request, consume func(io.Reader) ([]byte, error)) reply {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	watchdog := time.AfterFunc(q.silence, func() { cancel(fmt.Errorf("no response for %v", q.silence)) })
@@ -193,6 +232,9 @@ func (c *Client) attempt(ctx context.Context, l *listener, q request, consume fu
 	}
 	r := reply{sent: time.Now()}
 	response, err := l.client.Do(built)
+	if withURL, ok := errors.AsType[*url.Error](err); ok {
+		err = withURL.Err // the URL has the key, which must stay out of logs
+	}
 	if err != nil && !isConnected.Load() {
 		return reply{status: 503, err: err}
 	} else if err != nil {
@@ -270,14 +312,15 @@ func readJSON(body io.Reader) ([]byte, error) {
 }
 
 // repeat returns the first definite reply of any listener, to a request that is safe to repeat
-// anywhere. If ctx is done first, the reply has its error.
+// anywhere. If ctx is done first, the reply has its error, and that of the last failure.
 func (c *Client) repeat(ctx context.Context, q request) reply {
 	return c.persist(ctx, q.maxPause, func(l *listener) reply { return c.attempt(ctx, l, q, readJSON) })
 }
 
 // persist calls ask with one listener after another, until its reply is definite or ctx is done.
 func (c *Client) persist(ctx context.Context, maxPause time.Duration, ask func(*listener) reply) reply {
-	for tries, logged := 1, ""; ctx.Err() == nil; tries++ {
+	var last error
+	for tries := 1; ctx.Err() == nil; tries++ {
 		l := c.current.Load()
 		r := ask(l)
 		if !r.isTemporary() {
@@ -286,14 +329,19 @@ func (c *Client) persist(ctx context.Context, maxPause time.Duration, ask func(*
 		if ctx.Err() != nil {
 			break
 		}
-		if why := r.err.Error(); why != logged {
-			slog.Warn("trex: asking again", "why", why)
-			logged = why
-		}
+		last = r.err
 		c.leave(l)
 		c.backOff(ctx, tries, r, maxPause)
 	}
-	return reply{err: ctx.Err()}
+	return reply{err: givenUp(ctx, last)}
+}
+
+// givenUp is the error of a call whose ctx is done. It wraps the last failure before that, if any.
+func givenUp(ctx context.Context, last error) error {
+	if last == nil {
+		return ctx.Err()
+	}
+	return fmt.Errorf("%w. The last failure was: %w", ctx.Err(), last)
 }
 
 // backOff pauses after a number of failed tries, if that is once for each listener.

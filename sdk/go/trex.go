@@ -2,7 +2,8 @@
 // locks, elections, registration and routing.
 //
 // Every call ends when its context is done. Until then, a read is repeated until a listener
-// responds. Options may be nil, and a zero field means the default.
+// responds. The error then wraps the context's error and the last failure, so test it with
+// [errors.Is]. Options may be nil, and a zero field means the default.
 package trex
 
 import (
@@ -113,8 +114,8 @@ func (c *Client) Delete(ctx context.Context, key string, options *WriteOptions) 
 
 // change sends a transaction, which is a POST, because proxies repeat a PUT or DELETE.
 func (c *Client) change(ctx context.Context, key string, operation object, options *WriteOptions) (int64, error) {
-	if !utf8.ValidString(key) { // JSON would turn it into another key
-		return 0, ErrInvalid.because("the key %q is not UTF-8", key)
+	if err := checkText("key", key); err != nil {
+		return 0, err
 	}
 	txn, ifSlot := object{"then": []object{operation}}, orZero(options).IfSlot
 	if ifSlot != nil {
@@ -223,6 +224,16 @@ func withQuery(path string, query url.Values, stale bool) string {
 		query.Set("read", "stale")
 	}
 	return path + "?" + query.Encode()
+}
+
+// checkText rejects a string that JSON would silently change.
+func checkText(what string, texts ...string) error {
+	for _, text := range texts {
+		if !utf8.ValidString(text) {
+			return ErrInvalid.because("the %s %q is not UTF-8", what, text)
+		}
+	}
+	return nil
 }
 
 type object = map[string]any

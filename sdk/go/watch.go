@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"io"
 	"iter"
-	"log/slog"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -78,13 +77,14 @@ func (c *Client) Watch(ctx context.Context, prefix string, options *WatchOptions
 			l := c.current.Load()
 			// A stream has a comment every 15 s.
 			q := request{method: "GET", path: path, header: http.Header{"Last-Event-Id": {last}}, silence: 20 * time.Second}
-			r := c.attempt(ctx, l, q, follow)
+			r := c.attempt(ctx, l, q, func(stream io.Reader) ([]byte, error) {
+				c.note(l, reply{status: 200}) // a stream usually ends only with its next failure
+				return follow(stream)
+			})
 			switch {
 			case ctx.Err() != nil:
 				return
-			case r.isTemporary():
-				slog.Warn("trex: connecting again", "why", r.err)
-			case r.err != nil:
+			case r.err != nil && !r.isTemporary():
 				yield(Event{}, r.err)
 				return
 			}

@@ -25,6 +25,7 @@ func (c *Client) write(ctx context.Context, q request) reply {
 	began := time.Now()
 	var pending *listener // the listener that may have applied the write
 	var r reply
+	var last error // the last failure that ctx has not caused
 	for tries := 1; ctx.Err() == nil && since(began) < repeatFor; tries++ {
 		l := pending
 		if l == nil {
@@ -43,6 +44,9 @@ func (c *Client) write(ctx context.Context, q request) reply {
 			}
 			return r
 		}
+		if ctx.Err() == nil {
+			last = r.err
+		}
 		c.leave(l)
 		if r.mayBeApplied() {
 			pending = l
@@ -57,7 +61,7 @@ func (c *Client) write(ctx context.Context, q request) reply {
 		unknown := ErrOutcomeUnknown.because("the write may have been applied, so read the state to find out: %v", r.err)
 		return reply{err: errors.Join(unknown, ctx.Err())}
 	case ctx.Err() != nil:
-		return reply{err: ctx.Err()}
+		return reply{err: givenUp(ctx, last)}
 	}
 	return reply{err: ErrUnavailable.because("the write was not applied, so you can repeat it: %v", r.err)}
 }

@@ -14,6 +14,7 @@ export async function* events(transport, query, since, signal) {
     try {
       const response = await transport.open(listener, "GET", `/v1/changes?${query}`, options);
       if (response.statusCode !== 200) reply = await replyOf(response);
+      else transport.note(listener, { status: 200 });
       for await (const block of reply ? [] : blocks(response)) {
         if (block.data) yield { name: block.event, ...JSON.parse(block.data) };
         last = block.id ?? last;
@@ -26,7 +27,7 @@ export async function* events(transport, query, since, signal) {
       reply = noReply(error);
     }
     if (reply && !isTemporary(reply)) bodyOf(reply);
-    if (reply) console.error(`${reply.body.message}; connecting again`);
+    if (reply) transport.note(listener, reply);
     transport.leave(listener);
     await transport.backOff(tries, reply, { signal });
   }

@@ -40,6 +40,7 @@ const RULES = {
   ttlMs: milliseconds(100),
   waitMs: milliseconds(0),
   fields: { what: "an object", fits: isObject },
+  logger: { what: "an object with the method warn", fits: (value) => typeof value?.warn === "function" },
   options: { what: "an object", fits: isObject },
   signal: { what: "an AbortSignal", fits: (value) => value instanceof AbortSignal },
 };

@@ -15,7 +15,7 @@ export async function register(transport, id, fields, check, options) {
     const path = (route) => `/v1/${route}/${encodeURIComponent(id)}?lease=${lease}`;
     const put = (route, body) =>
       transport.repeat("PUT", path(route), { body, silenceMs: ttlMs / 4, pauseMsMax: PAUSE_MS, signal });
-    if (!(await join(put, fields, settings))) return;
+    if (!(await join(put, fields, transport.logger, settings))) return;
     try {
       await keepReporting(put, () => outcomeOf(check, fields.strict, settings), settings);
     } finally {
@@ -45,12 +45,12 @@ function settingsOf(options) {
 }
 
 /** Registers, as soon as no other process has the id. Returns false if the lease ends first. */
-async function join(put, fields, { intervalMs, signal }) {
+async function join(put, fields, logger, { intervalMs, signal }) {
   for (let isFirst = true; ; isFirst = false) {
     const reply = await put("registrations", fields);
     if (reply.body.error === "lease_not_found") return false;
     if (reply.body.error !== "exists") return Boolean(bodyOf(reply));
-    if (isFirst) console.error(`${reply.body.message}; waiting`);
+    if (isFirst) logger.warn(`trex: waiting for the id: ${reply.body.message}`);
     await pause(intervalMs, signal);
   }
 }

@@ -13,6 +13,7 @@ import { invalid } from "./options.mjs";
 export const PAUSE_MS = 250;
 const PAUSE_MS_MAX = 30_000;
 const AGE_S_MAX = 10; // a listener whose state is older is cut off from the voters
+const CALM_MS = 10_000; // in an outage, some requests can succeed between those that fail
 const NAME_IN_PATH = /^\/v1\/(?:config|members|locks|elections|registrations|health)\/([^?]+)/;
 // Not Node's global agents: with a limit or a proxy, they hand over sockets that are connected
 // already, and a write that was sent would count as unsent.
@@ -73,10 +74,11 @@ export class Transport {
   /** This client's waiters for each lock and election. */
   lines = new Map();
 
-  constructor(addresses, credentials) {
+  constructor(addresses, credentials, logger) {
     if (addresses.length === 0) throw invalid("Pass at least one address");
     this.#listeners = addresses.map(listenerAt);
     this.#credentials = credentials;
+    this.logger = logger;
     tlsOptions(credentials); // a wrong directory fails now, and is not tried without end
   }
 
@@ -97,6 +99,21 @@ export class Transport {
   /** Stops using `listener`, unless another request has already done that. */
   leave(listener) {
     if (this.current === listener) this.#listeners.push(this.#listeners.shift());
+  }
+
+  /**
+   * Logs `reply` if it is the first failure of an outage. An outage is over when the listener has
+   * responded again, and has not failed for a while.
+   */
+  note(listener, reply) {
+    if (!isTemporary(reply)) {
+      listener.hasResponded = true;
+      return;
+    }
+    if (listener.hasResponded && performance.now() - listener.failedMs > CALM_MS) {
+      this.logger.warn(`trex: requests to ${listener.socketPath ?? listener.url.host} are failing: ${reply.body.message}`);
+    }
+    Object.assign(listener, { hasResponded: false, failedMs: performance.now() });
   }
 
   /** After `tries` failures, pauses if that is once for each listener. The last one was `reply`. */
@@ -145,6 +162,7 @@ export class Transport {
     const sent = { steady: performance.now(), wall: Date.now() };
     const reply = await this.open(listener, method, path, options).then(replyOf).catch(noReply);
     if (Number(reply.headers["x-trex-age"]) > AGE_S_MAX) this.leave(listener);
+    if (!options.signal?.aborted) this.note(listener, reply);
     return { ...reply, sent };
   }
 
@@ -155,14 +173,12 @@ export class Transport {
 
   /** Calls `ask` with one listener after another, until its reply is definite. */
   async persist(ask, options) {
-    for (let tries = 1, logged; ; tries++) {
+    for (let tries = 1; ; tries++) {
       options.signal?.throwIfAborted();
       const listener = this.current;
       const reply = await ask(listener);
       if (!isTemporary(reply)) return reply;
       options.signal?.throwIfAborted();
-      if (logged !== reply.body.message) console.error(`${reply.body.message}; asking again`);
-      logged = reply.body.message;
       this.leave(listener);
       await this.backOff(tries, reply, options);
     }
@@ -172,7 +188,9 @@ export class Transport {
 function listenerAt(address) {
   const socketPath = /^unix:(.+)/.exec(address)?.[1];
   const url = URL.parse(socketPath ? "http://localhost" : address);
-  if (url?.protocol === "http:" || url?.protocol === "https:") return { url, socketPath };
+  if (url?.protocol === "http:" || url?.protocol === "https:") {
+    return { url, socketPath, hasResponded: true, failedMs: -Infinity };
+  }
   throw invalid(`An address must be unix:PATH, http://HOST:PORT or https://HOST:PORT, not ${inspect(address)}`);
 }
 

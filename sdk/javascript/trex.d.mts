@@ -92,8 +92,13 @@ export interface Member {
   address: string | null;
   zone: string | null;
   weight: number;
+  /** Explicit positions on the ring, as decimal numbers, or null if they are derived from the id. */
+  tokens: string[] | null;
   state: string;
+  /** Why the member is not up, such as `failing` or `drained`. */
+  why: string | null;
   serves: boolean;
+  attributes: Record<string, string>;
 }
 
 export interface Ring {
@@ -103,14 +108,85 @@ export interface Ring {
   picks(key: string | Uint8Array, count?: number): Picked[];
 }
 
-export type Kind = "config" | "member" | "lease" | "claim";
-export type Row = Record<string, any>;
+export interface ConfigRow {
+  key: string;
+  /** Null if the value is not UTF-8, and is in `value_base64` instead. */
+  value: string | null;
+  slot: number;
+  value_base64?: string;
+  lease?: number;
+}
 
-export interface Changes {
+export interface MemberRow {
+  id: string;
+  address: string | null;
+  zone: string | null;
+  weight: number;
+  state: string;
+  attributes: Record<string, string>;
+  tokens: string[] | null;
+  lease: number | null;
+  joined_slot: number;
+  updated_slot: number;
+  /** Only for a node of a data store. */
+  node?: NodeFacts;
+}
+
+export interface NodeFacts {
+  status: string;
+  since_ms: number;
+  since_slot: number;
+  epoch: number;
+  current_until: number;
+  has_data: boolean;
+  listens: boolean;
+  accepts_loss: boolean;
+  disk: string;
+}
+
+export interface LeaseRow {
+  lease: number;
+  ttl_ms: number;
+}
+
+/** A request for a lock or an election. */
+export interface ClaimRow {
+  claim: number;
+  kind: string;
+  name: string;
+  value: string;
+  lease: number;
+  shared: boolean;
+  permits: number;
+  /** The fencing token, or null while the request waits. */
+  token: number | null;
+}
+
+export interface Rows {
+  config: ConfigRow;
+  member: MemberRow;
+  lease: LeaseRow;
+  claim: ClaimRow;
+}
+
+export type Kind = keyof Rows;
+export type Row = Rows[Kind];
+
+/** `old` is null if the item is new, and `new` is null if it was removed. */
+export type Change<K extends Kind = Kind> = {
+  [Each in K]: { kind: Each; key: string; old: Rows[Each] | null; new: Rows[Each] | null };
+}[K];
+
+export interface Changes<K extends Kind = Kind> {
   /** A `reset` has the whole state, so discard your copy. */
   name: "change" | "reset";
   slot: number;
-  changes: { kind: Kind; key: string; old: Row | null; new: Row | null }[];
+  changes: Change<K>[];
+}
+
+export interface ListenerOptions {
+  /** Gets one warning for each outage of an address, and for each wait for an id. Default: `console`. */
+  logger?: { warn(message: string): void };
 }
 
 export class Listener {
@@ -118,7 +194,7 @@ export class Listener {
    * Each address is unix:PATH, such as the agent's socket, or a listener's URL. When one fails, the
    * client moves on to the next. For https, `credentials` is a directory from `trex cert issue`.
    */
-  constructor(addresses: string | string[], credentials?: string);
+  constructor(addresses: string | string[], credentials?: string, options?: ListenerOptions);
 
   /**
    * A key from the listener's memory, or null. It throws `not_text` for a binary value. Unless it is
@@ -174,10 +250,10 @@ export class Listener {
   pick(key: string, options?: ReadOptions & { ring?: string }): Promise<Picked | null>;
 
   /** The keys with `prefix`, or the items of another `kind`, and then each change without a gap. */
-  watch(
+  watch<K extends Kind = "config">(
     prefix: string,
-    options?: ReadOptions & { kind?: Kind; since?: number },
-  ): AsyncGenerator<Changes, void>;
+    options?: ReadOptions & { kind?: K; since?: number },
+  ): AsyncGenerator<Changes<K>, void>;
 
   /** As `watch`, for any query of /v1/changes. */
   events(query: string, since?: number, signal?: AbortSignal): AsyncGenerator<Changes, void>;

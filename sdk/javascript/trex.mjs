@@ -12,8 +12,9 @@ import { ASK_MS, write } from "./write.mjs";
 export class Listener {
   #transport;
 
-  constructor(addresses, credentials) {
-    this.#transport = new Transport([addresses].flat(), credentials);
+  constructor(addresses, credentials, options = {}) {
+    const { logger = console } = allow(options, "logger");
+    this.#transport = new Transport([addresses].flat(), credentials, logger);
   }
 
   async get(key, options = {}) {

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 
-from tests.listeners.writes.languages import javascript, needs_node
+from tests.listeners.writes.languages import PACKAGE, javascript, needs_node
 from tests.sdk.drivers import EVENT_S
 from tests.sdk.scripted import OK, RESET, SILENCE, Reply, refusal, scripted
+from trex_paxos.core.metadata.members.routing import Pick
+from trex_paxos.listeners.http import responses
 
 pytestmark = needs_node
 SLIPS = (
@@ -117,3 +120,28 @@ def test_a_router_can_start_stale_and_exits_at_its_signal():
     with scripted({"GET ring": [empty, SILENCE]}) as listener:
         assert run(program, listener.address) == ["4"]
     assert "read=stale" in listener.seen("GET ring")[0].path
+
+
+def test_the_programs_logger_gets_each_outage_once():
+    program = """
+        const logger = { warn: () => console.log("outage") };
+        const logged = new Listener(process.argv[1], undefined, { logger });
+        const now = performance.now.bind(performance);
+        for (const [at, laterMs] of [0, 0, 60_000].entries()) {
+          performance.now = () => now() + laterMs;
+          await logged.ask("POST", "/v1/txn").catch(() => console.log(at));
+          await logged.ask("GET", "/v1/rings");
+        }
+    """
+    with scripted({"POST txn": [RESET]}) as listener:
+        assert run(program, listener.address) == ["outage", "0", "1", "outage", "2"]
+
+
+def test_the_types_have_every_field_that_a_listener_sends():
+    types = (PACKAGE / "trex.d.mts").read_text()
+    sent = {"Member": responses.RingMember, "ConfigRow": responses.Entry, "Picked": Pick}
+    same = "MemberRow", "NodeFacts", "LeaseRow", "ClaimRow"
+    for name, kind in (sent | {each: getattr(responses, each) for each in same}).items():
+        body = types.partition(f"interface {name} {{")[2].partition("\n}")[0]
+        fields = re.findall(r"^  (\w+)\??:", body, re.MULTILINE)
+        assert sorted(fields) == sorted(kind.__struct_fields__), name

@@ -29,6 +29,8 @@ def in_javascript(folder: Path, program: str) -> list:
     need("node", "npm")
     install("javascript", folder, "npm init --yes")
     assert not (folder / "node_modules/trex-paxos").is_symlink()
+    licence = (folder / "node_modules/trex-paxos/LICENSE").read_text()
+    assert licence == (SDK.parent / "LICENSE").read_text()
     (folder / "service.mjs").write_text(program)
     return [shutil.which("node"), folder / "service.mjs"]
 

@@ -344,6 +344,21 @@ def test_a_get_takes_up_the_lower_slots_of_a_new_cluster(trex, serve):
     assert levels(listener) == ["local", "linearizable", "local", "local", "linearizable"]
 
 
+def test_an_outage_is_logged_once_and_without_keys(trex, serve):
+    """As during an outage of the voters, some requests succeed meanwhile."""
+    failing = {"GET config": [RESET], "GET changes": [OUTAGE], "POST txn": [OUTAGE]}
+    listener = serve(failing)
+    trex.open(listener.address).start("get", "secret")
+    listener.seen("GET config", 2)
+    for call in (("get", "secret"), ("watch", "secret"), ("put", "secret", "v")):
+        trex.do("ask", "GET", "/v1/rings")
+        trex.start(*call)
+    for route in failing:
+        listener.seen(route, 2)
+    (line,) = trex.log().splitlines()
+    assert listener.address.removeprefix("http://") in line and "secret" not in line
+
+
 def test_a_body_never_spoils_the_next_request(trex, serve):
     listener = serve({})
     trex.open(listener.address)

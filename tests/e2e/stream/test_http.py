@@ -96,7 +96,7 @@ def test_javascript_follows_the_ring_through_restarts_of_everybody(tmp_path):
         told = [event for event in events if event["slot"] == slot]
         whole = any(reset >= slot for reset in resets)
         assert whole or [event["came"] for event in told] == [[name]], f"slot {slot} is missing"
-    assert re.search("connecting again", node.output), "it lost its connection meanwhile"
+    assert re.search("are failing", node.output), "it lost its connection meanwhile"
 
 
 @pytest.mark.skipif(not NODE, reason="needs Node.js")
