@@ -169,7 +169,8 @@ type PickOptions struct {
 	Stale bool
 }
 
-// Pick returns the member to send a request for key to, or nil if no member serves.
+// Pick returns the member to send a request for key to, or nil if no member serves. Each call is a
+// request, so a router should use [Client.Follow].
 func (c *Client) Pick(ctx context.Context, key string, options *PickOptions) (*Picked, error) {
 	o := orZero(options)
 	var answer struct{ Picks [1]*Picked }

@@ -30,6 +30,7 @@ type command struct {
 	abort  func()
 	finish chan struct{}
 	lock   atomic.Pointer[trex.Held]
+	ring   atomic.Pointer[trex.Ring]
 	why    atomic.Value
 }
 
@@ -83,6 +84,23 @@ func (c *command) work(ctx context.Context, lock *trex.Held) error {
 	case <-c.finish:
 	}
 	return nil
+}
+
+func (c *command) picks(ring *trex.Ring) (result [][][]any, err error) {
+	var keys []string
+	count, _ := strconv.Atoi(c.Args[1])
+	err = json.Unmarshal(*c.Body, &keys)
+	for _, key := range keys {
+		picks, rows := ring.Picks(key, count), [][]any{}
+		if first := ring.Pick(key); count == 1 && first != nil {
+			picks = []trex.Picked{*first}
+		}
+		for _, p := range picks {
+			rows = append(rows, []any{p.ID, p.Address, p.Zone, p.SurelyServes, p.StandsIn})
+		}
+		result = append(result, rows)
+	}
+	return result, err
 }
 
 func (c *command) target() *command {
@@ -152,6 +170,20 @@ func (c *command) perform(ctx context.Context) (result any, err error) {
 			result = []any{member.ID, member.Address}
 		}
 		return result, err
+	case "follow":
+		for ring, err := range t.Follow(ctx, a, &trex.FollowOptions{Stale: o.Stale}) {
+			if err != nil {
+				return nil, err
+			}
+			c.ring.Store(ring)
+			members := map[string][]any{}
+			for id, member := range ring.Members {
+				members[id] = []any{member.State, member.Attributes}
+			}
+			emit(c.ID, "ring", []any{ring.Slot, members})
+		}
+	case "picks":
+		return c.picks(c.target().ring.Load())
 	case "ask":
 		var body any
 		if c.Body != nil {

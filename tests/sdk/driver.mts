@@ -3,10 +3,10 @@
 
 import { createInterface } from "node:readline";
 import { inspect } from "node:util";
-import { Listener, type Health, type Held } from "../../sdk/javascript/trex.mjs";
+import { Listener, type Health, type Held, type Ring } from "../../sdk/javascript/trex.mjs";
 
 type Command = { id: number; call: string; args: string[]; options: { writes?: string; isBrief?: boolean }; body?: unknown };
-type Call = { stop: AbortController; finish: PromiseWithResolvers<void>; lock?: Held; error?: Error };
+type Call = { stop: AbortController; finish: PromiseWithResolvers<void>; lock?: Held; ring?: Ring; error?: Error };
 
 const calls = new Map<number, Call>();
 let trex: Listener;
@@ -62,6 +62,20 @@ async function perform({ id, call, args: [a, b, ...rest], body, ...command }: Co
       return trex.register(a, body as object, check, options);
     case "pick":
       return trex.pick(a, options).then((member) => member && [member.id, member.address]);
+    case "follow":
+      for await (const ring of trex.follow(a, options)) {
+        own.ring = ring;
+        const members = ring.members.values().map(({ id, state, attributes }) => [id, [state, attributes]]);
+        emit(id, "ring", [ring.slot, Object.fromEntries(members)]);
+      }
+      return;
+    case "picks": {
+      const [ring, count] = [calls.get(Number(a))!.ring!, Number(b)];
+      const picksOf = (key: string) => (count === 1 ? [ring.pick(key)].filter((pick) => pick !== null) : ring.picks(key, count));
+      return (body as string[]).map((key) =>
+        picksOf(key).map((pick) => [pick.id, pick.address ?? "", pick.zone ?? "", pick.surely_serves, pick.stands_in]),
+      );
+    }
     case "ask":
       return trex.ask(a, b, body, {}, options.signal);
     case "watch":

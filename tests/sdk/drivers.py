@@ -5,6 +5,7 @@ call concurrently, and prints its events. A call ends with the event ``done`` an
 with ``failed`` and an error code. The work under a lock prints ``holds``, and ``stop`` when it is
 told to stop, but returns only at the command ``finish``, unless it has the option ``isBrief``. With
 ``writes``, it first writes that key, and fails if that write does. Options have JavaScript's names.
+``follow`` prints ``ring`` for each ring, and the command ``picks`` asks the newest of them.
 """
 
 from __future__ import annotations
@@ -63,9 +64,9 @@ class Call:
         assert event == wanted, (event, value, self._driver.log())
         return value
 
-    def tell(self, command: str):
-        """Send ``abort``, ``finish``, ``held`` or ``why``, and return the result."""
-        return self._driver.do(command, str(self._number))
+    def tell(self, command: str, *args: str, **options):
+        """Send a command about this call, such as ``abort`` or ``held``, and return the result."""
+        return self._driver.do(command, str(self._number), *args, **options)
 
     def finish(self) -> tuple[str, object]:
         """Let the work return, and wait for the call's last event."""

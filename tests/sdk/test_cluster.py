@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from uuid import uuid4
 
@@ -79,6 +81,36 @@ def test_a_thousand_waiters_are_served_and_no_other_holder_loses_its_lock(trex, 
     assert {each.next() for each in waiters} | {each.finish() for each in others} == {
         ("done", None)
     }
+
+
+def test_a_router_fails_no_request_through_a_reload_and_a_restart_of_its_agent(trex, site, agent):
+    client, ring, is_over = site.client, uuid4().hex[:8], threading.Event()
+    client.rings.create(ring, prefix=f"web/{ring}/")
+    client.join(f"web/{ring}/0", address="server:80")
+    trex.open(agent.address).do("ask", "GET", "/v1/rings?read=linearizable")
+    follow, served = trex.start("follow", ring), []
+    follow.expect("ring")
+
+    def route():
+        while not is_over.wait(0.005):
+            served.append(follow.tell("picks", "1", body=["key"])[0][0][1])
+
+    def restart():
+        assert agent.child.terminate(SOON_S) == 0
+        before = len(served)
+        until(lambda: len(served) > before + 20)
+        agent.start()
+
+    with ThreadPoolExecutor() as pool:
+        routers = [pool.submit(route) for _ in range(3)]
+        try:
+            for number, fault in enumerate((agent.reload, restart), 1):
+                fault()
+                client.join(f"web/{ring}/{number}", address="server:80")
+                assert len(follow.expect("ring")[1]) == number + 1
+        finally:
+            is_over.set()
+    assert [each.result() for each in routers] == [None] * 3 and {*served} == {"server:80"}
 
 
 def test_a_strict_member_is_picked_only_while_it_passes(trex, site, agent):
@@ -169,6 +201,7 @@ def test_stale_reads_answer_from_a_listener_that_started_during_an_outage(trex):
         assert trex.do("get", "key", stale=True) == ["kept", slot]
         assert trex.do("pick", "key", stale=True) == ["a", "a:1"]
         assert trex.start("watch", "key", stale=True).expect("reset")[1] == {"key": "kept"}
+        assert [*trex.start("follow", "default", stale=True).expect("ring")[1]] == ["a"]
         assert current.events.empty()
 
 

@@ -266,8 +266,9 @@ def test_a_field_decides_on_a_retry_and_words_only_without_it(trex, serve, retry
 
 
 def test_a_proxys_own_rejection_is_final(trex, serve):
-    routes = "POST txn", "GET config", "GET changes", "PUT locks", "PUT registrations"
-    calls = ("put", "k", "v"), ("get", "k"), ("watch", ""), ("lock", "job"), ("register", "web")
+    routes = "POST txn", "GET config", "GET changes", "GET ring", "PUT locks", "PUT registrations"
+    reads = ("get", "k"), ("watch", ""), ("follow", "web")
+    calls = ("put", "k", "v"), *reads, ("lock", "job"), ("register", "web")
     for status in (301, 404, 413, 423):
         trex.open(serve({route: [page(status)] for route in routes}).address)
         for call in calls:
@@ -420,6 +421,29 @@ def test_a_watch_continues_elsewhere_and_passes_on_a_reset(trex, serve, rest, st
     assert "read=stale" in resumed.path
     watch.tell("abort")
     watch.expect("done")
+
+
+def ring_of(slot, *ids, **headers):
+    """The reply for a ring whose members are all up."""
+    fields = {"state": "up", "serves": True, "weight": 1, "attributes": {"v": "2"}}
+    members = [{"id": each, **fields} for each in ids]
+    body = {"as_of": slot, "tokens_per_weight": 8, "members": members}
+    return Reply(200, body, tuple((name.replace("_", "-"), each) for name, each in headers.items()))
+
+
+def test_a_ring_picks_through_an_outage_and_is_yielded_after_each_change(trex, serve):
+    listener = serve({"GET ring": [ring_of(4, "a"), ring_of(5, "a"), RESET]})
+    follow = trex.open(listener.address).start("follow", "web", stale=True)
+    assert follow.expect("ring") == [4, {"a": ["up", {"v": "2"}]}]
+    queries = [parse_qs(each.path.partition("?")[2]) for each in listener.seen("GET ring", 3)[:3]]
+    asked = [query["ring"] + query["read"] + query["after"] for query in queries]
+    assert asked == [["web", "stale", after] for after in "045"]
+    assert follow.tell("picks", "1", body=["key"]) == [[["a", "", "", True, False]]]
+    listener.routes["GET ring"] = [ring_of(6)]
+    assert follow.expect("ring") == [6, {}]
+    assert follow.tell("picks", "1", body=["key"]) == [[]]
+    follow.tell("abort")
+    follow.expect("done")
 
 
 # --- registrations --------------------------------------------------------------------------------

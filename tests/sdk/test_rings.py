@@ -1,38 +1,24 @@
-"""The JavaScript example routes as Python does, and the manual has true test vectors."""
+"""Both packages route as Python does, and the manual has true test vectors."""
 
 from __future__ import annotations
 
-import json
 import re
-import shutil
-from itertools import product
+from functools import partial
+from itertools import cycle, product
 from random import Random
 
-import anyio
-import msgspec
 import pytest
+from anyio.to_thread import run_sync
 
 from tests.core.metadata.members.test_routing import CONDITIONS, member
 from tests.helpers.readme import README
-from tests.listeners.http.served import DEADLINE_S, backbone, here
+from tests.listeners.http.served import backbone, here
 from tests.listeners.workload import engine, put
 from trex_paxos.core.metadata.commands import MemberJoin, MemberLeave
 from trex_paxos.core.metadata.rings.ring import TOKEN_MAX, key_token, member_tokens
 
 __all__ = ["backbone", "here"]
 pytestmark = pytest.mark.anyio
-NODE = shutil.which("node") or ""
-PROGRAM = f"""
-import {{ json }} from "node:stream/consumers";
-import {{ Ring }} from "{(README.parent / "sdk/javascript/ring.mjs").as_uri()}";
-
-const {{ answers, keys, counts }} = await json(process.stdin);
-let ring;
-for (const answer of answers) {{
-  ring = new Ring(answer, ring);
-  console.log(JSON.stringify(keys.flatMap((key) => counts.map((count) => ring.picks(key, count)))));
-}}
-"""
 IDS = ("a", "B", "10", "9", "é", "\uff5e", "\U0001f996")
 """UTF-16 has the last two in the other order."""
 KEYS = ("", "ключ", "\U0001f996", *"abcde")
@@ -64,20 +50,56 @@ def drawn_changes(random: Random):
             yield engine(drawn_join(random, name))
 
 
-@pytest.mark.skipif(not NODE, reason="needs Node.js")
-async def test_javascript_picks_as_python_does_on_drawn_rings(here):
-    random, answers, expected = Random(1), [], []
+class Follower:
+    """A driver that follows the default ring of ``here``."""
+
+    def __init__(self, trex, here, tmp_path):
+        self._call = trex.open(f"unix:{tmp_path / 'http'}").start("follow", "default")
+        self._here, self._slot = here, 0
+
+    async def compare(self, keys, counts):
+        """Returns Python's picks, after checking that the package has the same."""
+        # This member has no tokens. Its change makes sure that the package yields a ring.
+        clock = MemberJoin("clock", state="joining", attributes={"after": str(self._slot)})
+        slot = await self._here.add(engine(MemberLeave("clock")), engine(clock))
+        while self._slot < slot:
+            self._slot, _ = await run_sync(self._call.expect, "ring")
+        for count in counts:
+            expected = [self._here.listener.picks(key, count) for key in keys]
+            found = await run_sync(partial(self._call.tell, "picks", str(count), body=keys))
+            for key, picks, rows in zip(keys, expected, found, strict=True):
+                assert rows == list(map(row_of, picks)), (key, count)
+        return expected
+
+
+def row_of(pick):
+    return [pick.id, pick.address or "", pick.zone or "", pick.surely_serves, pick.stands_in]
+
+
+async def test_ten_thousand_keys_get_pythons_picks(trex, here, tmp_path):
+    """The keys also have every length around the hash's first blocks."""
+    keys = [
+        f"{number}{'ü' * (number % 150)}{'-' * (number // 150 % 2)}" for number in range(10_000)
+    ]
+    follower, random = Follower(trex, here, tmp_path), Random(1)
+    for conditions in (("up", "up", "drained", "failing"), ("up", "stopped", *["failing"] * 6)):
+        for number, condition in zip(range(40), cycle(conditions)):
+            like = member(f"web/{number}", condition)
+            fields = {"state": like.state, "attributes": like.attributes}
+            join = MemberJoin(like.id, f"host:{number}", weight=random.randint(1, 4), **fields)
+            await here.add(engine(MemberLeave(like.id)), engine(join))
+        expected = await follower.compare(keys, (1, 3))
+        firsts = [picks[0] for picks in expected]
+        assert {each.stands_in for each in firsts} == {True, False}
+    assert {each.surely_serves for each in firsts} == {True, False}, "most members have failed"
+
+
+async def test_drawn_rings_give_pythons_picks(trex, here, tmp_path):
+    follower, random, answers, expected = Follower(trex, here, tmp_path), Random(1), [], []
     for _ in range(200):
         await here.add(*drawn_changes(random))
+        expected.append(await follower.compare(KEYS, COUNTS))
         answers.append((await here.web.ask("/v1/ring/members")).json)
-        expected.append([here.listener.picks(key, count) for key, count in product(KEYS, COUNTS)])
-
-    given = json.dumps({"answers": answers, "keys": KEYS, "counts": COUNTS}).encode()
-    with anyio.fail_after(DEADLINE_S):
-        command = [NODE, "--input-type=module", "--eval", PROGRAM]
-        node = await anyio.run_process(command, input=given, stderr=None)
-    for answer, picks, line in zip(answers, expected, node.stdout.splitlines(), strict=True):
-        assert json.loads(line) == json.loads(msgspec.json.encode(picks)), answer
 
     members = [each for answer in answers for each in answer["members"]]
     assert {each["id"] for each in members if each["tokens"]} == set(IDS)
