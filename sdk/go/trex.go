@@ -95,17 +95,32 @@ type WriteOptions struct {
 	// IfSlot fails the write with [ErrPreconditionFailed] unless the key was last written in this
 	// slot. With 0, the key must not exist.
 	IfSlot *int64
+	// IfHeld fails the write with [ErrLost] if this lock's lease has ended when the write is applied, or
+	// the lock is known to be lost. That comes before IfSlot. To write a last checkpoint after the work's
+	// context is done, pass another context, such as from [context.WithoutCancel].
+	IfHeld *Held
+	// Ephemeral has the key deleted when the lock in IfHeld ends. It is only for Put.
+	Ephemeral bool
 }
 
 // Put stores value as it is, and returns its slot. It fails as a write with [Client.Do] does.
 func (c *Client) Put(ctx context.Context, key, value string, options *WriteOptions) (int64, error) {
-	return c.change(ctx, key, object{"put": object{"key": key, "value_base64": []byte(value)}}, options)
+	o, put := orZero(options), object{"key": key, "value_base64": []byte(value)}
+	if o.Ephemeral && o.IfHeld == nil {
+		return 0, ErrInvalid.because("Ephemeral needs IfHeld, the lock with which the key ends")
+	} else if o.Ephemeral {
+		put["lease"] = o.IfHeld.Lease
+	}
+	return c.change(ctx, key, object{"put": put}, o)
 }
 
 // Delete removes a key, and returns false if there was none. It fails as a write with [Client.Do]
 // does.
 func (c *Client) Delete(ctx context.Context, key string, options *WriteOptions) (bool, error) {
-	_, err := c.change(ctx, key, object{"delete": object{"key": key}}, options)
+	if orZero(options).Ephemeral {
+		return false, ErrInvalid.because("Ephemeral is only for Put")
+	}
+	_, err := c.change(ctx, key, object{"delete": object{"key": key}}, orZero(options))
 	if errors.Is(err, ErrNotFound) {
 		return false, nil
 	}
@@ -113,30 +128,43 @@ func (c *Client) Delete(ctx context.Context, key string, options *WriteOptions) 
 }
 
 // change sends a transaction, which is a POST, because proxies repeat a PUT or DELETE.
-func (c *Client) change(ctx context.Context, key string, operation object, options *WriteOptions) (int64, error) {
+func (c *Client) change(ctx context.Context, key string, operation object, o WriteOptions) (int64, error) {
 	if err := checkText("key", key); err != nil {
 		return 0, err
 	}
-	txn, ifSlot := object{"then": []object{operation}}, orZero(options).IfSlot
-	if ifSlot != nil {
-		if *ifSlot < 0 {
-			return 0, ErrInvalid.because("IfSlot must be at least 0, not %d", *ifSlot)
+	txn, compare := object{"then": []object{operation}}, []object{}
+	if o.IfSlot != nil {
+		if *o.IfSlot < 0 {
+			return 0, ErrInvalid.because("IfSlot must be at least 0, not %d", *o.IfSlot)
 		}
-		txn["compare"] = []object{{"config": key, "slot": *ifSlot}}
+		compare = append(compare, object{"config": key, "slot": *o.IfSlot})
 	}
-	var rows [1]struct { // the first row is that of the comparison
-		Result bool
+	lost := ErrLost.because("the lock is no longer held, so %s was not changed", key)
+	if o.IfHeld != nil {
+		if !o.IfHeld.Valid() {
+			return 0, lost
+		}
+		lease := object{"lease": o.IfHeld.Lease}
+		compare = append(compare, lease)
+		txn["else"] = []object{{"lease_info": lease}} // shows which condition has failed
+	}
+	txn["compare"] = compare
+	var rows [2]struct { // the comparison, and the operation that followed it
+		Result any
 		Slot   int64
 	}
 	switch err := c.Do(ctx, "POST", "/v1/txn", txn, &rows); {
 	case err != nil:
 		return 0, err
-	case rows[0].Result:
+	case rows[0].Result == true:
 		return rows[0].Slot, nil
-	case orZero(ifSlot) == 0:
+	case o.IfHeld != nil && rows[1].Result == nil:
+		o.IfHeld.extend(grant{}) // which stops the work
+		return 0, lost
+	case orZero(o.IfSlot) == 0:
 		return 0, ErrPreconditionFailed.because("%s exists. Nothing was changed", key)
 	}
-	return 0, ErrPreconditionFailed.because("%s is missing, or was not last written in slot %d. Nothing was changed", key, *ifSlot)
+	return 0, ErrPreconditionFailed.because("%s is missing, or was not last written in slot %d. Nothing was changed", key, *o.IfSlot)
 }
 
 // Leader is the value and the fencing token of an election's leader.

@@ -7,6 +7,12 @@ import { PAUSE_MS, bodyOf, failure, pause } from "./transport.mjs";
 const CHECK_MS = 250; // timers stand still while the machine sleeps, so none may be long
 const FIRST_REPLY_MS = 2000; // however short the wait, a free lock should be acquired
 
+/** The function that ends each lock. The key is the lock's `held`, which a copy of it has too. */
+const losers = new WeakMap();
+
+/** Stops the work under `lock`, whose lease is known to have ended. */
+export const noteLoss = (lock) => losers.get(lock.held)?.();
+
 /** How much longer a reply with status 200 can be relied on. */
 function leftMs({ body, sent }) {
   // The steady clock stops while the machine sleeps, and the wall clock can be set back.
@@ -109,6 +115,7 @@ async function whileHeld(reply, renew, work, { name, lease, ttlMs, signal }) {
 
   signal?.throwIfAborted();
   signal?.addEventListener("abort", forward);
+  losers.set(held, lose);
   watchClock();
   keep().catch(lose);
   try {

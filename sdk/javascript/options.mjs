@@ -31,7 +31,13 @@ const RULES = {
   check: ofType("function"),
   work: ofType("function"),
   stale: ofType("boolean"),
+  ephemeral: ofType("boolean"),
   failures: integer(1),
+  ifHeld: {
+    what: "the argument of a lock's work",
+    fits: (value) => value?.lease > 0 && typeof value.held === "function",
+    isCondition: true,
+  },
   ifSlot: { ...integer(0), what: "a slot, or 0 for a key that must not exist", isCondition: true },
   since: integer(0),
   intervalMs: milliseconds(1),

@@ -21,6 +21,12 @@ export interface WriteOptions {
    * not exist, so pass `entry?.slot ?? 0`.
    */
   ifSlot?: number;
+  /**
+   * Throw `lost`, and change nothing, if this lock's lease has ended when the write is applied, or the
+   * lock is known to be lost. That comes before `ifSlot`. The lock's `signal` does not end the write,
+   * so the work can write a last checkpoint after it was asked to stop.
+   */
+  ifHeld?: Held;
   /** Ends the call, with `outcome_unknown` if the write may have been applied. */
   signal?: AbortSignal;
 }
@@ -203,8 +209,11 @@ export class Listener {
    */
   get(key: string, options?: ReadOptions): Promise<Entry | null>;
 
-  /** Stores `text` as it is, and returns its slot. It fails as a write with `ask` does. */
-  put(key: string, text: string, options?: WriteOptions): Promise<number>;
+  /**
+   * Stores `text` as it is, and returns its slot. It fails as a write with `ask` does. With
+   * `ephemeral`, the key is deleted when the lock in `ifHeld` ends.
+   */
+  put(key: string, text: string, options?: WriteOptions & { ephemeral?: boolean }): Promise<number>;
 
   /** Removes a key, and returns false if there was none. It fails as a write with `ask` does. */
   delete(key: string, options?: WriteOptions): Promise<boolean>;

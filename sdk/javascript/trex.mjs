@@ -2,7 +2,7 @@
 
 import { events } from "./events.mjs";
 import { follow } from "./follow.mjs";
-import { hold } from "./lock.mjs";
+import { hold, noteLoss } from "./lock.mjs";
 import { allow, demand } from "./options.mjs";
 import { queryOf, read, readOwn } from "./read.mjs";
 import { register } from "./register.mjs";
@@ -30,13 +30,15 @@ export class Listener {
 
   async put(key, text, options = {}) {
     demand({ key, text });
-    return this.#change(key, { put: { key, value: text } }, options);
+    const { ephemeral, ifHeld } = allow(options, "ifSlot", "ifHeld", "ephemeral", "signal");
+    if (ephemeral) demand({ ifHeld });
+    return this.#change(key, { put: { key, value: text, lease: ephemeral ? ifHeld.lease : undefined } }, options);
   }
 
   async delete(key, options = {}) {
     demand({ key });
     try {
-      await this.#change(key, { delete: { key } }, options);
+      await this.#change(key, { delete: { key } }, allow(options, "ifSlot", "ifHeld", "signal"));
       return true;
     } catch (error) {
       if (error.code === "not_found") return false;
@@ -96,10 +98,21 @@ export class Listener {
 
   /** Changes `key`, and returns the slot. It is a POST, because proxies repeat a PUT or DELETE. */
   async #change(key, operation, options) {
-    const { ifSlot, signal } = allow(options, "ifSlot", "signal");
+    const { ifSlot, ifHeld, signal } = options;
+    const lost = () => failure("lost", `The lock is no longer held, so ${key} was not changed`);
+    if (ifHeld && !ifHeld.held()) throw lost();
+    /** @type {Record<string, object[]>} */
     const body = { compare: ifSlot === undefined ? [] : [{ config: key, slot: ifSlot }], then: [operation] };
-    const [{ result, slot }] = await write(this.#transport, "POST", "/v1/txn", { body, signal });
+    if (ifHeld) {
+      body.compare.push({ lease: ifHeld.lease });
+      body.else = [{ lease_info: { lease: ifHeld.lease } }]; // shows which condition has failed
+    }
+    const [{ result, slot }, leaseInfo] = await write(this.#transport, "POST", "/v1/txn", { body, signal });
     if (result) return slot;
+    if (ifHeld && !leaseInfo.result) {
+      noteLoss(ifHeld);
+      throw lost();
+    }
     const why = ifSlot ? `is missing, or was not last written in slot ${ifSlot}` : "exists";
     throw failure("precondition_failed", `${key} ${why}. Nothing was changed`);
   }

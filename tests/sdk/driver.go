@@ -23,9 +23,9 @@ type command struct {
 	Options struct {
 		IfSlot, WaitMs, LingerMs            *int64
 		TTLMs, IntervalMs, TimeoutMs, Since int64
-		Failures                            int
+		Failures, IfHeld                    int
 		Ring, Writes                        string
-		Stale, IsBrief                      bool
+		Stale, IsBrief, Ephemeral           bool
 	}
 	abort  func()
 	finish chan struct{}
@@ -112,6 +112,10 @@ func (c *command) target() *command {
 func (c *command) perform(ctx context.Context) (result any, err error) {
 	t, a, b, o := client.Load(), c.Args[0], c.Args[1], c.Options
 	locking := &trex.LockOptions{TTL: ms(o.TTLMs), Wait: maybeMs(o.WaitMs)}
+	writing := &trex.WriteOptions{IfSlot: o.IfSlot, Ephemeral: o.Ephemeral}
+	if holder, _ := calls.Load(o.IfHeld); o.IfHeld > 0 {
+		writing.IfHeld = holder.(*command).lock.Load()
+	}
 	switch c.Call {
 	case "open":
 		var addresses []string
@@ -139,9 +143,9 @@ func (c *command) perform(ctx context.Context) (result any, err error) {
 		}
 		return result, err
 	case "put":
-		return t.Put(ctx, a, b, &trex.WriteOptions{IfSlot: o.IfSlot})
+		return t.Put(ctx, a, b, writing)
 	case "delete":
-		return t.Delete(ctx, a, &trex.WriteOptions{IfSlot: o.IfSlot})
+		return t.Delete(ctx, a, writing)
 	case "lock":
 		err = t.Lock(ctx, a, c.work, locking)
 	case "elect":

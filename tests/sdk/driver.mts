@@ -5,7 +5,7 @@ import { createInterface } from "node:readline";
 import { inspect } from "node:util";
 import { Listener, type Health, type Held, type Ring } from "../../sdk/javascript/trex.mjs";
 
-type Command = { id: number; call: string; args: string[]; options: { writes?: string; isBrief?: boolean }; body?: unknown };
+type Command = { id: number; call: string; args: string[]; options: { writes?: string; isBrief?: boolean; ifHeld?: number }; body?: unknown };
 type Call = { stop: AbortController; finish: PromiseWithResolvers<void>; lock?: Held; ring?: Ring; error?: Error };
 
 const calls = new Map<number, Call>();
@@ -22,8 +22,8 @@ async function check(): Promise<Health> {
 }
 
 async function perform({ id, call, args: [a, b, ...rest], body, ...command }: Command, own: Call) {
-  const { writes, isBrief, ...given } = command.options;
-  const options = { ...given, signal: own.stop.signal };
+  const { writes, isBrief, ifHeld, ...given } = command.options;
+  const options = { ...given, signal: own.stop.signal, ...(ifHeld ? { ifHeld: calls.get(ifHeld)!.lock } : {}) };
   const work = async (lock: Held) => {
     own.lock = lock;
     const stopped = () => emit(id, "stop");

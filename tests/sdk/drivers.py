@@ -4,7 +4,8 @@ A *driver* is a small program that reads one JSON command from each line of its 
 call concurrently, and prints its events. A call ends with the event ``done`` and its result, or
 with ``failed`` and an error code. The work under a lock prints ``holds``, and ``stop`` when it is
 told to stop, but returns only at the command ``finish``, unless it has the option ``isBrief``. With
-``writes``, it first writes that key, and fails if that write does. Options have JavaScript's names.
+``writes``, it first writes that key, and fails if that write does. Options have JavaScript's names,
+and ``ifHeld`` is the ``number`` of the lock's call.
 ``follow`` prints ``ring`` for each ring, and the command ``picks`` asks the newest of them.
 """
 
@@ -49,7 +50,7 @@ class Call:
     """A call that may still be running."""
 
     def __init__(self, driver: Driver, number: int):
-        self._driver, self._number = driver, number
+        self._driver, self.number = driver, number
         self.events = SimpleQueue()
 
     def next(self) -> tuple[str, object]:
@@ -66,7 +67,7 @@ class Call:
 
     def tell(self, command: str, *args: str, **options):
         """Send a command about this call, such as ``abort`` or ``held``, and return the result."""
-        return self._driver.do(command, str(self._number), *args, **options)
+        return self._driver.do(command, str(self.number), *args, **options)
 
     def finish(self) -> tuple[str, object]:
         """Let the work return, and wait for the call's last event."""

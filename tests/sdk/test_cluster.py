@@ -71,6 +71,39 @@ def test_the_queue_is_shared_with_python_and_survives_a_reload(trex, site, agent
     client.delete(name)
 
 
+def test_a_last_checkpoint_is_written_and_an_ephemeral_key_ends_with_the_lock(
+    trex, site, agent, name
+):
+    lead = trex.open(agent.address).start("elect", name, "me")
+    lead.expect("holds")
+    trex.do("put", f"{name}/leader", "me", ifHeld=lead.number, ephemeral=True, ifSlot=0)
+    assert trex.error("put", f"{name}/leader", "", ifHeld=lead.number, ifSlot=0) == (
+        "precondition_failed"
+    )
+    lead.tell("abort")
+    lead.expect("stop")
+    trex.do("put", name, "checkpoint", ifHeld=lead.number)
+    assert trex.do("delete", f"{name}/none", ifHeld=lead.number) is False
+    assert site.client.get(f"{name}/leader").value == "me" and lead.finish() == ("done", None)
+    assert site.client.get(f"{name}/leader") is None
+    assert site.client.get(name).value == "checkpoint"
+    site.client.delete(name)
+
+
+@pytest.mark.parametrize("call", [("put", "new"), ("delete",)], ids=["put", "delete"])
+def test_a_holder_that_has_not_noticed_its_loss_changes_nothing(trex, site, agent, name, call):
+    lock = trex.open(agent.address).start("lock", name, ttlMs=HOUR_MS)
+    lock.expect("holds")
+    slot = site.client.put(name, "old").slot
+    (claim,) = site.client.locks(name)
+    site.client.revoke(claim.lease)
+    assert lock.tell("held")
+    conditions = {"ifHeld": lock.number} | ({"ifSlot": 0} if call[1:] else {})
+    assert trex.error(call[0], name, *call[1:], **conditions) == "lost"
+    assert site.client.get(name).slot == slot and lock.finish() == ("failed", "lost")
+    site.client.delete(name)
+
+
 def test_a_thousand_waiters_are_served_and_no_other_holder_loses_its_lock(trex, agent, name):
     others = [trex.open(agent.address).start("lock", f"{name}/{each}") for each in range(5)]
     for other in others:
@@ -217,6 +250,11 @@ def test_a_certificate_opens_a_listeners_port(trex, site, ports):
     slot = trex.do("put", "app/key", "value")
     assert trex.do("get", "app/key") == ["value", slot]
     assert trex.error("put", "other/key", "") == "forbidden"
+    lock = trex.start("lock", "app/job")
+    lock.expect("holds")
+    assert trex.error("put", "app/key", "", ifHeld=lock.number, ifSlot=0) == "precondition_failed"
+    trex.do("put", "app/key", "", ifHeld=lock.number, ephemeral=True)
+    assert lock.finish() == ("done", None) and trex.do("get", "app/key") is None
     listener.terminate(SOON_S)
 
 

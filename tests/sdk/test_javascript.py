@@ -32,6 +32,8 @@ SLIPS = (
     'put("a", "b", { ifSlot: null })',
     'put("a", "b", { ifSlot: undefined })',
     'delete("a", { ifSlot: undefined })',
+    'put("a", "b", { ifHeld: undefined })',
+    'put("a", "b", { ifHeld: 7 })',
     'put("a", "b", { slot: 1 })',
     'get("a", { stale: "false" })',
     "pick(undefined)",

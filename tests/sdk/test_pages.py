@@ -85,7 +85,7 @@ def test_the_readmes_service_registers_leads_and_reads(language, site, agent, po
 @pytest.mark.e2e
 @pytest.mark.full
 def test_the_manuals_leader_resigns_while_its_check_fails(site, agent, ports, tmp_path):
-    program = blocks("js", MANUAL)[1].replace("unix:web/http.sock", agent.address)
+    program = blocks("js", MANUAL)[-1].replace("unix:web/http.sock", agent.address)
     client, health = site.client, Server(next(ports))
     url = f"http://127.0.0.1:{health.port}"
     try:

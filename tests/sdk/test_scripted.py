@@ -197,6 +197,24 @@ def test_over_tcp_a_write_that_may_be_applied_is_not_repeated(trex, serve):
             assert keys == [None, None] and not second.seen("POST txn")
 
 
+def test_a_write_under_a_lock_compares_its_lease_and_tells_of_a_loss(trex, serve):
+    def unmet(lease):
+        return Reply(200, [{"slot": 9, "result": False}, {"slot": 9, "result": lease}])
+
+    replies = [WRITTEN, unmet({"ttl_ms": HOUR_MS}), unmet(None), WRITTEN]
+    listener = serve({"PUT locks": [FOR_LONG], "POST txn": replies})
+    lock = trex.open(listener.address).start("lock", "job", ttlMs=HOUR_MS)
+    lock.expect("holds")
+    assert trex.do("put", "k", "v", ifHeld=lock.number) == 9
+    assert listener.seen("POST txn")[0].body["compare"] == [{"lease": 1}]
+    assert trex.error("put", "k", "v", ifHeld=lock.number, ifSlot=0) == "precondition_failed"
+    assert trex.error("put", "k", "v", ifHeld=lock.number, ifSlot=0) == "lost"
+    assert not lock.tell("held") and trex.error("delete", "k", ifHeld=lock.number) == "lost"
+    assert len(listener.seen("POST txn")) == 3, "a lock that is known to be lost sends nothing"
+    lock.expect("stop")
+    assert lock.finish() == ("failed", "lost")
+
+
 def test_a_write_that_was_not_applied_is_repeated_anywhere(trex, serve):
     busy = serve({"POST txn": [OUTAGE, page(429)]})
     slow = serve({"POST txn": [page(408), WRITTEN]})
@@ -500,4 +518,6 @@ def test_a_bad_option_fails_before_anything_is_sent(trex):
     ):
         assert trex.error("register", "web", body={}, **options) == "invalid"
     assert trex.error("lock", "job", ttlMs=10) == trex.error("lock", "job", waitMs=-1) == "invalid"
+    assert trex.error("put", "k", "v", ephemeral=True) == "invalid"
+    assert trex.error("delete", "k", ephemeral=True) == "invalid"
     assert trex.error("put", "k", "v", ifSlot=-1) == trex.error("watch", "", since=-1) == "invalid"

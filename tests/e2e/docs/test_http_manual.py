@@ -65,10 +65,11 @@ def test_its_commands_print_what_stands_below_them(cluster, tmp_path):
             curl.kill()
         assert bare("".join(lines)) == bare(output)
     if NODE:
-        program, _resigning = blocks("js", MANUAL)  # tests/sdk runs the second
-        program = program.replace("trex-paxos", (PACKAGE / "trex.mjs").as_uri())
-        (tmp_path / "lock.mjs").write_text(program)
-        assert bare(run_block("node lock.mjs", tmp_path, **environment)) == "fencing token 0"
+        *programs, _resigning = blocks("js", MANUAL)  # tests/sdk runs the last
+        for program, printed in zip(programs, ("fencing token 0", ""), strict=True):
+            package = (PACKAGE / "trex.mjs").as_uri()
+            (tmp_path / "lock.mjs").write_text(program.replace("trex-paxos", package))
+            assert bare(run_block("node lock.mjs", tmp_path, **environment)) == printed
 
 
 def test_its_program_serves_the_same_in_a_service_of_ones_own(cluster, tmp_path):

@@ -138,4 +138,20 @@ MUTANTS = (
         ("QUEUED_MAX = 16", "QUEUED_MAX = 1000"),
         ("queuedMax = 16", "queuedMax = 1000"),
     ),
+    *in_both(
+        "writes_without_its_lease",
+        "the cluster checks a write's lock, because a paused holder cannot",
+        "trex",
+        "a_write_under_a_lock_compares_its_lease_and_tells_of_a_loss[{}]",
+        ("body.compare.push({ lease: ifHeld.lease });", ""),
+        ("compare = append(compare, lease)", ""),
+    ),
+    *in_both(
+        "writes_under_a_lost_lock",
+        "a lock that is known to be lost writes nothing, even if its lease still exists",
+        "trex",
+        "a_write_under_a_lock_compares_its_lease_and_tells_of_a_loss[{}]",
+        ("if (ifHeld && !ifHeld.held()) throw lost();", ""),
+        ("if !o.IfHeld.Valid() {", "if false {"),
+    ),
 )
