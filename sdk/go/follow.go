@@ -11,6 +11,9 @@ import (
 	"time"
 )
 
+// Only a response confirms a ring. A listener's own age is up to 2 s, and the sum must stay below 10 s.
+const followWait = "5s"
+
 // FollowOptions are the options of [Client.Follow].
 type FollowOptions struct {
 	// Stale is as in [GetOptions].
@@ -28,8 +31,8 @@ func (c *Client) Follow(ctx context.Context, name string, options *FollowOptions
 		ring, known := new(Ring), ringAnswer{}
 		for {
 			// The response comes as soon as the ring has changed after that slot, or else after the wait.
-			query := url.Values{"ring": {cmp.Or(name, "default")}, "after": {fmt.Sprint(known.Slot)}, "wait": {"15s"}}
-			r := c.repeat(ctx, request{method: "GET", path: withQuery("/v1/ring/members", query, stale), silence: 20 * time.Second})
+			query := url.Values{"ring": {cmp.Or(name, "default")}, "after": {fmt.Sprint(known.Slot)}, "wait": {followWait}}
+			r := c.repeat(ctx, request{method: "GET", path: withQuery("/v1/ring/members", query, stale), silence: 10 * time.Second})
 			var answer ringAnswer
 			var members []sentMember
 			err := r.decode(&answer)
@@ -44,9 +47,10 @@ func (c *Client) Follow(ctx context.Context, name string, options *FollowOptions
 				yield(nil, err)
 				return
 			case !isSame:
-				if ring = newRing(answer.Slot, members, answer.TokensPerWeight, ring); !yield(ring, nil) {
-					return
-				}
+				ring = newRing(answer.Slot, members, answer.TokensPerWeight, ring)
+			}
+			if ring.confirm(r); !isSame && !yield(ring, nil) {
+				return
 			}
 		}
 	}

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"sort"
 	"strconv"
+	"sync/atomic"
+	"time"
 )
 
 // Member is a member of a ring, in any state.
@@ -35,6 +37,8 @@ type Ring struct {
 	tokens  []token // ascending
 	serving int     // how many of the owners serve
 	up      int     // how many of those are up
+
+	currentAt atomic.Pointer[time.Time]
 }
 
 // owner is a member that has tokens.

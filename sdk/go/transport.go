@@ -178,6 +178,7 @@ type reply struct {
 	err       error // nil only for status 200
 	isForeign bool  // the error was not written by TRex
 	sent      time.Time
+	received  time.Time // when the head of the response came
 }
 
 func (r reply) decode(result any) error {
@@ -241,7 +242,7 @@ func (c *Client) exchange(ctx context.Context, l *listener, q request, consume f
 		return reply{status: 500, err: err}
 	}
 	defer response.Body.Close()
-	r.status, r.header = response.StatusCode, response.Header
+	r.status, r.header, r.received = response.StatusCode, response.Header, time.Now()
 	if r.status != 200 {
 		consume = io.ReadAll
 	}

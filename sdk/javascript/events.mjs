@@ -3,7 +3,7 @@
 import { bodyOf, isCutOff, isTemporary, noReply, replyOf } from "./transport.mjs";
 
 /** A listener that is silent for this long has failed. A stream has a comment every 15 s. */
-export const STREAM_MS = 20_000;
+const STREAM_MS = 20_000;
 
 /** The events for `query` after the slot `since`, until `signal`. */
 export async function* events(transport, query, since, signal) {

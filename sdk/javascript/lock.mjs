@@ -2,7 +2,7 @@
 
 import { TTL_MS, withLease } from "./lease.mjs";
 import { Place } from "./lines.mjs";
-import { PAUSE_MS, bodyOf, failure, pause } from "./transport.mjs";
+import { PAUSE_MS, bodyOf, failure, msSince, pause } from "./transport.mjs";
 
 const CHECK_MS = 250; // timers stand still while the machine sleeps, so none may be long
 const FIRST_REPLY_MS = 2000; // however short the wait, a free lock should be acquired
@@ -14,10 +14,7 @@ const losers = new WeakMap();
 export const noteLoss = (lock) => losers.get(lock.held)?.();
 
 /** How much longer a reply with status 200 can be relied on. */
-function leftMs({ body, sent }) {
-  // The steady clock stops while the machine sleeps, and the wall clock can be set back.
-  return body.valid_ms - Math.max(performance.now() - sent.steady, Date.now() - sent.wall);
-}
+const leftMs = ({ body, sent }) => body.valid_ms - msSince(sent);
 
 /** Waits for its turn, runs `work`, and releases. `kind` is "lock" or "election". */
 export async function hold(transport, kind, name, work, { value, ttlMs = TTL_MS, waitMs, signal }) {

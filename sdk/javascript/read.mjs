@@ -1,6 +1,6 @@
 // Reads from a listener's memory. Programs use this through trex.mjs.
 
-import { slotOf } from "./transport.mjs";
+import { ageOf, isTemporary, slotOf } from "./transport.mjs";
 
 const READ_MS = 3000; // a listener that is silent for longer than a read's `wait` has failed
 
@@ -27,4 +27,13 @@ export function readOwn(transport, path, signal) {
     if (isBehind(fresh) && transport.known === known) transport.known = { slot: slotOf(fresh) };
     return fresh;
   }, options);
+}
+
+/** The age of the current listener's data in seconds, or Infinity. It sends one request. */
+export async function readAge(transport, signal) {
+  const listener = transport.current;
+  // Any caller may list the rings, and the response is short.
+  const reply = await transport.attempt(listener, "GET", "/v1/rings?read=stale&wait=2s", { silenceMs: READ_MS, signal });
+  if (isTemporary(reply)) transport.leave(listener);
+  return ageOf(reply);
 }

@@ -42,7 +42,8 @@ export class Ring {
   #serving;
 
   /** `answer` is from /v1/ring/members. The `earlier` ring only saves time. */
-  constructor(answer, earlier) {
+  constructor(answer, earlier, age) {
+    this.age = age;
     this.slot = answer.as_of;
     this.members = new Map(answer.members.map((member) => [member.id, member]));
     this.#serving = answer.members.filter((member) => member.serves);

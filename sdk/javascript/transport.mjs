@@ -38,6 +38,18 @@ export function isTemporary({ status, body }) {
   return status >= 500 || status === 408 || status === 429;
 }
 
+/** The time on both clocks. */
+const now = () => ({ steady: performance.now(), wall: Date.now() });
+
+/** The time since `then`. The steady clock stops while the machine sleeps, and the wall clock can be set back. */
+export const msSince = (then) => Math.max(performance.now() - then.steady, Date.now() - then.wall);
+
+/** How many seconds old the data of a reply may be by now, or Infinity. */
+export function ageOf({ status, headers, received }) {
+  const seconds = Number.parseFloat(headers["x-trex-age"]);
+  return status === 200 && seconds >= 0 ? seconds + msSince(received) / 1000 : Infinity;
+}
+
 /** The slot that a reply reflects, or NaN. */
 export const slotOf = ({ headers }) => Number(headers["x-trex-slot"]);
 
@@ -46,11 +58,11 @@ export const isCutOff = (age) => !(Number(age) <= AGE_S_MAX);
 
 /**
  * The whole `response`. It `isForeign` if it is an error that TRex has not written.
- * @returns {Promise<{status: number, headers: object, body: any, isForeign?: boolean}>}
+ * @returns {Promise<{status: number, headers: object, body: any, received?: object, isForeign?: boolean}>}
  */
 export async function replyOf(response) {
   const { statusCode: status, headers } = response;
-  if (status === 200) return { status, headers, body: await json(response) };
+  if (status === 200) return { status, headers, received: now(), body: await json(response) };
   const body = await json(response).catch((error) => {
     if (!(error instanceof SyntaxError)) throw error;
   });
@@ -159,7 +171,7 @@ export class Transport {
 
   /** The reply to one attempt, and the times at which that was `sent`. */
   async attempt(listener, method, path, options) {
-    const sent = { steady: performance.now(), wall: Date.now() };
+    const sent = now();
     const reply = await this.open(listener, method, path, options).then(replyOf).catch(noReply);
     if (Number(reply.headers["x-trex-age"]) > AGE_S_MAX) this.leave(listener);
     if (!options.signal?.aborted) this.note(listener, reply);

@@ -112,6 +112,11 @@ export interface Ring {
   members: Map<string, Member>;
   pick(key: string | Uint8Array): Picked | null;
   picks(key: string | Uint8Array, count?: number): Picked[];
+  /**
+   * How many seconds out of date this ring may be, or Infinity if that is unknown. It sends no request.
+   * It grows until `follow` confirms the ring, and stays below 10 while all is well.
+   */
+  age(): number;
 }
 
 export interface ConfigRow {
@@ -269,6 +274,13 @@ export class Listener {
 
   /** The ring as it is now, and again after each change, until `signal`. It picks without a request. */
   follow(name?: string, options?: ReadOptions): AsyncGenerator<Ring, void>;
+
+  /**
+   * How many seconds out of date the listener's data may be. It sends one request, and returns Infinity
+   * if that fails or the listener does not know. Use it for alerts, and not for a readiness probe, which
+   * would take every server out of service during an outage of the voters.
+   */
+  age(options?: { signal?: AbortSignal }): Promise<number>;
 
   /**
    * Sends any request, with `body` as JSON. A GET is repeated until a listener responds. Anything

@@ -4,7 +4,7 @@ import { events } from "./events.mjs";
 import { follow } from "./follow.mjs";
 import { hold, noteLoss } from "./lock.mjs";
 import { allow, demand } from "./options.mjs";
-import { queryOf, read, readOwn } from "./read.mjs";
+import { queryOf, read, readAge, readOwn } from "./read.mjs";
 import { register } from "./register.mjs";
 import { Transport, bodyOf, failure } from "./transport.mjs";
 import { ASK_MS, write } from "./write.mjs";
@@ -80,6 +80,10 @@ export class Listener {
     const { ring = "default", stale, signal } = allow(options, "ring", "stale", "signal");
     const pick = bodyOf(await read(this.#transport, "/v1/ring/pick", { ring, key }, { stale, signal }));
     return pick.id === null ? null : pick;
+  }
+
+  async age(options = {}) {
+    return readAge(this.#transport, allow(options, "signal").signal);
   }
 
   async ask(method, path, body, headers, signal) {

@@ -188,6 +188,16 @@ func (c *command) perform(ctx context.Context) (result any, err error) {
 		}
 	case "picks":
 		return c.picks(c.target().ring.Load())
+	case "age":
+		var age time.Duration
+		if a == "" {
+			age = t.Age(ctx)
+		} else {
+			age = c.target().ring.Load().Age()
+		}
+		if age != trex.UnknownAge {
+			result = age.Seconds()
+		}
 	case "ask":
 		var body any
 		if c.Body != nil {

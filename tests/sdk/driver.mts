@@ -76,6 +76,8 @@ async function perform({ id, call, args: [a, b, ...rest], body, ...command }: Co
         picksOf(key).map((pick) => [pick.id, pick.address ?? "", pick.zone ?? "", pick.surely_serves, pick.stands_in]),
       );
     }
+    case "age":
+      return a ? calls.get(Number(a))!.ring!.age() : trex.age(options); // JSON turns Infinity into null
     case "ask":
       return trex.ask(a, b, body, {}, options.signal);
     case "watch":

@@ -6,6 +6,7 @@ import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from itertools import pairwise
 from pathlib import Path
 from uuid import uuid4
 
@@ -146,6 +147,22 @@ def test_a_router_fails_no_request_through_a_reload_and_a_restart_of_its_agent(t
     assert [each.result() for each in routers] == [None] * 3 and {*served} == {"server:80"}
 
 
+def test_a_quiet_ring_stays_young_and_all_ages_grow_without_the_voters(trex):
+    with open_site(1) as site:
+        follow = trex.open(site.addresses[0]).start("follow", "default")
+        follow.expect("ring")
+        ages = [follow.tell("age")]
+
+        def has_fallen_twice():
+            ages.append(follow.tell("age"))
+            return sum(after < before - 1 for before, after in pairwise(ages)) >= 2
+
+        until(has_fallen_twice)
+        assert max(ages) < 10 and trex.do("age") < 10 and follow.events.empty()
+        site.cluster.voter(1).kill()
+        until(lambda: min(follow.tell("age"), trex.do("age")) > 10)
+
+
 def test_a_strict_member_is_picked_only_while_it_passes(trex, site, agent):
     client, ring = site.client, uuid4().hex[:8]
     client.rings.create(ring, prefix=f"web/{ring}/")
@@ -235,7 +252,7 @@ def test_stale_reads_answer_from_a_listener_that_started_during_an_outage(trex):
         assert trex.do("pick", "key", stale=True) == ["a", "a:1"]
         assert trex.start("watch", "key", stale=True).expect("reset")[1] == {"key": "kept"}
         assert [*trex.start("follow", "default", stale=True).expect("ring")[1]] == ["a"]
-        assert current.events.empty()
+        assert current.events.empty() and trex.do("age") is None
 
 
 def test_a_certificate_opens_a_listeners_port(trex, site, ports):
@@ -250,6 +267,7 @@ def test_a_certificate_opens_a_listeners_port(trex, site, ports):
     slot = trex.do("put", "app/key", "value")
     assert trex.do("get", "app/key") == ["value", slot]
     assert trex.error("put", "other/key", "") == "forbidden"
+    assert trex.do("age") is not None
     lock = trex.start("lock", "app/job")
     lock.expect("holds")
     assert trex.error("put", "app/key", "", ifHeld=lock.number, ifSlot=0) == "precondition_failed"

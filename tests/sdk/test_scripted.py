@@ -464,6 +464,35 @@ def test_a_ring_picks_through_an_outage_and_is_yielded_after_each_change(trex, s
     follow.expect("done")
 
 
+def test_the_clients_age_takes_one_request_and_is_infinite_if_unknown(trex, serve):
+    unknown = [RESET, refusal(503, "not_ready", x_trex_age="1.000"), OK]
+    replies = [*unknown, ring_of(1, x_trex_age="unconfirmed"), ring_of(1, x_trex_age="300.500")]
+    listener = serve({"GET rings": replies})
+    trex.open(listener.address)
+    *ages, known = (trex.do("age") for _ in replies)
+    assert ages == [None] * 4 and 300.5 <= known < 360
+    assert len(listener.seen("GET rings")) == len(replies)
+
+
+def test_a_rings_age_grows_until_a_response_confirms_that_ring(trex, serve):
+    listener = serve({"GET ring": [ring_of(4, "a", x_trex_age="unconfirmed"), OUTAGE]})
+    follow = trex.open(listener.address).start("follow", "web")
+    follow.expect("ring")
+    assert follow.tell("age") is None
+
+    def age_after(*replies):
+        """The ring's age after the listener has sent ``replies``, and is then away."""
+        count = len(listener.seen("GET ring")) + 1  # the next request may still get the old script
+        listener.routes["GET ring"] = [OUTAGE] * count + [*replies, OUTAGE]
+        listener.seen("GET ring", count + len(replies) + 1)
+        return follow.tell("age")
+
+    first = age_after(ring_of(5, "a", x_trex_age="500.000"), ring_of(5, "a", x_trex_age="900.000"))
+    assert 500 <= first < 600 and until(lambda: follow.tell("age") > first + 0.01)
+    assert age_after(ring_of(6, "a", x_trex_age="0.000")) < 100
+    assert age_after(ring_of(7, "b", x_trex_age="unconfirmed")) is None
+
+
 # --- registrations --------------------------------------------------------------------------------
 
 
