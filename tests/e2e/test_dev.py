@@ -19,6 +19,7 @@ import pytest
 from tests.e2e.harness import MARK, Child, marked_processes, wait_until_gone
 from tests.helpers.command import TREX, trex
 from tests.helpers.readme import README, run_block
+from tests.helpers.releases import LAST, check_out, environment_of
 from trex_paxos import connect_blocking
 from trex_paxos.admin.ports import PortBlock
 from trex_paxos.cli.dev.folder import DRAFT_FILE, MARK_FILE, kept_folder
@@ -152,6 +153,39 @@ def test_a_kept_cluster_works_once_its_file_is_there_and_goes_on_after_a_kill(de
         kill_voter(again, voter)
     again.wait_for_line("was ended by signal 9, so the cluster stops", SOON_S)
     assert again.wait(SOON_S) == 1
+
+
+def ask_agent(child, *words):
+    """What curl gets at the address in the greeting."""
+    path = child.wait_for_line("connect to unix:(.*)", SOON_S)[1]
+    return run_block(f"curl -sS --fail --unix-socket {path} {' '.join(words)}", Path(path).parent)
+
+
+@needs_curl
+def test_the_agent_is_ready_at_the_greeting_and_the_cluster_stops_with_it(dev, place):
+    child = dev("--dir", place / "kept")
+    ask_agent(child, "http://localhost/readyz")
+    assert child.output.startswith("TRex is ready"), "nothing has warned"
+    assert f"unix:{place}/kept/http.sock" in child.output
+    assert trex("agent", "reload", "--run-dir", place / "kept/dev-agent").returncode == 0
+    ask_agent(child, "-X PUT -d green http://localhost/v1/config/colour")
+    (agent,) = (pid for pid, line in marked_processes(child.mark).items() if "agent run" in line)
+    os.kill(agent, signal.SIGKILL)
+    child.wait_for_line("dev-agent was ended by signal 9, so the cluster stops", SOON_S)
+    assert child.wait(SOON_S) == 1
+
+
+@needs_curl
+@pytest.mark.full
+def test_a_directory_of_the_last_release_gets_an_agent_and_still_works_there(dev, place):
+    old, kept = environment_of(check_out(LAST, place / "old")), place / "kept"
+    first = dev("--dir", kept, **old)
+    run_block("\n".join(ready(first)[:2]), place)
+    assert first.terminate(SOON_S) == 0 and not (kept / "dev-agent").exists()
+    second = dev("--dir", kept)
+    assert "green" in ask_agent(second, "http://localhost/v1/config/colour")
+    assert second.terminate(SOON_S) == 0
+    assert ready(dev("--dir", kept, **old))
 
 
 COUNTER = """

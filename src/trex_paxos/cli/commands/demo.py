@@ -328,8 +328,9 @@ def dev(
 ) -> None:
     """Run a local cluster for development, until Ctrl-C.
 
-    It has a voter, and a listener with SQL, HTTP and etcd's API. Everything runs on loopback, on
-    free ports. Without --dir nothing is left of the cluster afterwards.
+    It has a voter, a listener with SQL, HTTP and etcd's API, and an agent whose socket is
+    DIR/http.sock. Everything runs on loopback, on free ports. Without --dir nothing is left of the
+    cluster afterwards.
     """
     from trex_paxos.admin.cluster_init import VOTER_COUNTS
     from trex_paxos.cli.dev.run import DevFailedError, run_dev

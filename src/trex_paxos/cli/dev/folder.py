@@ -28,9 +28,14 @@ MARK_FILE: Final = ".trex-dev"
 """An empty file that marks the folder as made by ``trex dev``."""
 LISTENER: Final = "listener"
 """The name of the listener, and of the listener's folder."""
+AGENT: Final = "dev-agent"
+"""The name of the agent, of its certificate, and of its run directory. It is not "agent", because
+the manual has users issue a certificate with that name."""
+SOCKET: Final = "http.sock"
+"""The agent's socket for programs."""
 PATH_BYTES_MAX: Final = 80
-"""The maximum length of the folder's path. The listener's socket is below the folder, and a
-socket's path may have at most 103 bytes.
+"""The maximum length of the folder's path. The sockets of the listener and the agent are below
+the folder, and a socket's path may have at most 103 bytes.
 """
 
 _JANITOR: Final = """

@@ -1,12 +1,14 @@
-"""Runs a development cluster in the foreground, with a process for each voter and one for a
-listener.
+"""Runs a development cluster in the foreground, with a process for each voter, one for a listener
+and one for an agent.
 
 A new cluster's ``cluster.toml`` appears only once the cluster accepts writes and the listener
-responds, so a script only has to wait for that file.
+responds, so a script only has to wait for that file. The agent starts after that, because it needs
+the file's final name for a reload. The greeting waits for the agent too.
 """
 
 from __future__ import annotations
 
+import http.client
 import logging
 import os
 import shlex
@@ -16,15 +18,17 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol, Self
 
 from trex_paxos.add_ons import load_add_on, require_add_on
 from trex_paxos.admin.authority import read_authority
 from trex_paxos.cli.dev.folder import (
+    AGENT,
     DRAFT_FILE,
     LISTENER,
+    SOCKET,
     kept_folder,
     publish,
     temporary_folder,
@@ -125,9 +129,7 @@ class DevCluster(LocalCluster):
         ``port``.
         """
         config = read_cluster(self.config_path)[0]
-        if not exists(self.credentials(ETCD) / CERTIFICATE_FILE):
-            authority = read_authority(self.directory, config)
-            authority.issue(Grant(ETCD, "writer"), self.credentials(ETCD))
+        self._issue_once(Grant(ETCD, "writer"))
         with socket.socket(type=socket.SOCK_DGRAM) as reserved:
             try:
                 reserved.bind(("127.0.0.1", port))
@@ -137,6 +139,11 @@ class DevCluster(LocalCluster):
                 port = config.stream.port + 3
             self.etcd = f"127.0.0.1:{port}"
             yield
+
+    def _issue_once(self, grant: Grant) -> None:
+        if not exists(self.credentials(grant.name) / CERTIFICATE_FILE):
+            authority = read_authority(self.directory, read_cluster(self.config_path)[0])
+            authority.issue(grant, self.credentials(grant.name))
 
     def bring_up(
         self,
@@ -162,7 +169,25 @@ class DevCluster(LocalCluster):
             service.prepare(self)
         self._wait_for(self.children[LISTENER], "listener.started")
         self.config_path = publish(self.config_path)
+        agent = self._start_agent()
         self._wait_for(self.children[LISTENER], "listener.etcd.ready")
+        until_s = time.monotonic() + START_S
+        while not _is_ready(self.directory / SOCKET):
+            self._check_running()
+            if time.monotonic() >= until_s:
+                raise DevFailedError(f"{AGENT} is not ready after {START_S:g} s. See {agent.log}")
+            time.sleep(AGAIN_S)
+
+    def _start_agent(self) -> Child:
+        self._issue_once(Grant(AGENT, "writer", follows=True))
+        settings, run_dir = self.directory / f"{AGENT}.toml", self.directory / AGENT
+        settings.write_text(f'name = "{AGENT}"\nhttp_write = "unix:{SOCKET}"\n')
+        options = ("--credentials", self.credentials(AGENT), "--run-dir", run_dir)
+        return self.start(AGENT, "trex_paxos.cli", "agent", "run", settings, *options)
+
+    def _check_running(self) -> None:
+        if ended := next((each for each in self.children.values() if not each.running), None):
+            raise _ended(ended)
 
     def _raise_levels(self) -> None:
         """Wait until a leader works at the highest feature levels of TRex and of the service.
@@ -179,8 +204,7 @@ class DevCluster(LocalCluster):
                     driver.raise_level()
                     return
                 except TrexError as error:
-                    if ended := next((c for c in self.children.values() if not c.running), None):
-                        raise _ended(ended) from error
+                    self._check_running()
                     if time.monotonic() >= until_s:
                         raise DevFailedError(f"the voters did not get ready: {error}") from error
                     time.sleep(AGAIN_S)
@@ -196,16 +220,34 @@ class DevCluster(LocalCluster):
             ) from None
 
     def watch(self, until: Callable[[], bool]) -> None:
-        """Wait for ``until()``. Raises :class:`DevFailedError` if the listener or a majority of the
-        voters ends. Users may kill a minority, to see what their programs do then."""
-        running = list(self.children.values())
+        """Wait for ``until()``. Raises :class:`DevFailedError` if the listener, the agent or a
+        majority of the voters ends. Users may kill a minority, to see what their programs do then.
+        """
+        running, voters = list(self.children.values()), [*map(self.voter, self.voter_ids)]
         while not until():
             time.sleep(WATCH_S)
             for child in [each for each in running if not each.running]:
                 running.remove(child)
-                if child.name == LISTENER or len(running) - 1 <= len(self.voter_ids) // 2:
+                if (
+                    child not in voters
+                    or sum(each in running for each in voters) <= len(voters) // 2
+                ):
                     raise _ended(child)
                 LOG.warning("%s has ended. The other voters go on", child.name)
+
+
+def _is_ready(path: Path) -> bool:
+    """True if ``/readyz`` responds with 200 at the Unix socket ``path``."""
+    with (
+        suppress(OSError, http.client.HTTPException),
+        closing(http.client.HTTPConnection("localhost")) as connection,
+    ):
+        connection.sock = socket.socket(socket.AF_UNIX)
+        connection.sock.settimeout(ASK_S)
+        connection.sock.connect(str(path))
+        connection.request("GET", "/readyz")
+        return connection.getresponse().status == http.HTTPStatus.OK
+    return False
 
 
 def _ended(child: Child) -> DevFailedError:
@@ -234,8 +276,9 @@ def run_dev(
     each command. The ``accept`` options are those of ``open_voter``. If ``etcd_port`` is taken,
     another port is used.
 
-    Raises :class:`DevFailedError` if the cluster does not start, or if the listener or a majority
-    of the voters ends. Also raises :class:`ConfigError`, ``AddOnMissingError`` and ``OSError``.
+    Raises :class:`DevFailedError` if the cluster does not start, or if the listener, the agent or a
+    majority of the voters ends. Also raises :class:`ConfigError`, ``AddOnMissingError`` and
+    ``OSError``.
     """
     require_add_on("etcd")  # the listener always serves etcd's API
     voters_run: list[Child] = []
@@ -329,9 +372,10 @@ def _greeting(cluster: DevCluster, service: DevService | None, *, is_kept: bool)
     end = f"The data stays in {cluster.directory}." if is_kept else "All its data is then deleted."
     return "\n".join(
         (
-            f"TRex is ready: {what} and a listener, on loopback. In another terminal:\n",
+            f"TRex is ready: {what}, a listener and an agent, on loopback. In another terminal:\n",
             f"  {export}\n",
             *(f"  {command}" for command in commands),
+            f"\nThe packages for JavaScript and Go connect to unix:{cluster.directory / SOCKET}",
             f"\nCtrl-C stops the cluster. {end}",
         )
     )
