@@ -136,6 +136,14 @@ type Held struct {
 	last  grant // zero once the lock is lost or released
 }
 
+// FakeHeld returns a lock for testing a [Work] without a cluster. It is valid until you call lose. It has
+// no lease, so a real cluster rejects it in IfHeld.
+func FakeHeld(token int64) (lock *Held, lose func()) {
+	const century = 100 * 365 * 24 * time.Hour
+	lock = &Held{Token: token, last: grant{token, century.Milliseconds(), time.Now()}}
+	return lock, func() { lock.extend(grant{}) }
+}
+
 // Valid reports whether the lock is certainly still held. Call it before each step. It sends no request.
 func (h *Held) Valid() bool { return h.current().left() > 0 }
 

@@ -57,6 +57,16 @@ func TestAnErrorWrapsTheLastFailure(t *testing.T) {
 	}
 }
 
+func TestAFakeLockIsValidUntilItIsLost(t *testing.T) {
+	lock, lose := FakeHeld(7)
+	if lock.Token != 7 || !lock.Valid() {
+		t.Error("it is not held")
+	}
+	if lose(); lock.Valid() {
+		t.Error("it is still held")
+	}
+}
+
 func TestEachOutageIsLoggedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, log := unserved(t)
