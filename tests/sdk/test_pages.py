@@ -224,3 +224,34 @@ def test_the_example_in_go_works_until_it_loses_its_lock(site, agent, tmp_path):
     site.client.revoke(claim.lease)
     holder.wait_for_line("^stopped$", SOON_S)
     assert holder.wait(SOON_S) == 1 and claim.token == token
+
+
+def test_the_package_for_go_installs_from_a_repositorys_address(tmp_path):
+    """Git finds the address in a directory, and may use no network."""
+    need("git")
+    repository, project = tmp_path / "team/trex.git", tmp_path / "project"
+    shutil.copytree(SDK / "go", repository / "sdk/go")
+    settings = {
+        f"url.file://{tmp_path}/.insteadOf": "https://git.invalid/",
+        "protocol.allow": "never",
+        "protocol.file.allow": "always",
+        "user.name": "test",
+        "user.email": "test@git.invalid",
+    }
+    variables = VARIABLES | {
+        "GIT_CONFIG_GLOBAL": str(tmp_path / "gitconfig"),
+        "GOPRIVATE": "git.invalid",
+        "GOMODCACHE": str(tmp_path / "modules"),
+        "GOFLAGS": "-modcacherw",
+    }
+    setup = [f"git config --global '{name}' {value}" for name, value in settings.items()]
+    setup += ["git init -q", "git add .", "git commit -qm first", "git rev-parse HEAD"]
+    commit = run_block("\n".join(setup), repository, **variables).split()[-1]
+    project.mkdir()
+    create_project("go", project, programs("go")[0])
+    install = blocks("sh", SDK / "go/README.md")[1]
+    install = install.replace("HOST/REPO", "git.invalid/team/trex").replace("COMMIT", commit)
+    run_block(install, project, **variables)
+    shutil.rmtree(repository)
+    run_block("go build -race -buildvcs=false", project, **variables)
+    assert commit[:12] in (project / "go.sum").read_text()
