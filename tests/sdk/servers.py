@@ -42,12 +42,12 @@ listen trex
 class Agent:
     """An agent that may write ``web/``."""
 
-    def __init__(self, site: Site, name: str):
+    def __init__(self, site: Site, name: str, **variables: str):
         self._site, self._name = site, name
         self._place = site.cluster.directory / name
         self._place.mkdir()
         self.address = f"unix:{self._place}/http.sock"
-        self._variables = {"TREX_AGENT_RUN_DIR": str(self._place / "run")}
+        self._variables = {"TREX_AGENT_RUN_DIR": str(self._place / "run"), **variables}
         grant = Grant(name, "writer", ("web/",), follows=True)
         site.cluster.authority.issue(grant, site.cluster.credentials(name))
         (self._place / "agent.toml").write_text(f'http_write = "{self.address}"')

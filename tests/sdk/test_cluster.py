@@ -13,6 +13,7 @@ from uuid import uuid4
 import pytest
 
 from tests.agent.machine import request
+from tests.helpers.releases import LAST, check_out, environment_of
 from tests.helpers.waiting import SOON_S, until
 from tests.listeners.web import listening
 from tests.listeners.writes.languages import LISTENERS, open_site
@@ -220,6 +221,26 @@ def test_members_keep_their_leases_and_drains_while_their_machine_is_unlisted(tr
         assert [client.member(member).lease for member in members] == leases
 
 
+@pytest.fixture(scope="module")
+def old_agent(site):
+    release = environment_of(check_out(LAST, site.cluster.directory / "release"))
+    return Agent(site, "old-agent", **release)
+
+
+def test_an_agent_of_the_last_release_serves_rings_ages_and_writes_under_a_lock(
+    trex, old_agent, name
+):
+    follow = trex.open(old_agent.address).start("follow", "default")
+    follow.expect("ring")
+    assert None not in (follow.tell("age"), trex.do("age"))
+    lock = trex.start("lock", name)
+    lock.expect("holds")
+    slot = trex.do("put", name, "me", ifHeld=lock.number, ephemeral=True)
+    assert trex.do("get", name) == ["me", slot]
+    assert trex.error("delete", name, ifHeld=lock.number, ifSlot=0) == "precondition_failed"
+    assert lock.finish() == ("done", None) and trex.do("get", name) is None
+
+
 def test_a_lock_is_kept_past_a_silent_and_a_killed_listener_but_not_past_the_voters(trex):
     with open_site(1) as site, listening() as silent:
         client, first = site.client, f"http://127.0.0.1:{silent.getsockname()[1]}"
@@ -258,7 +279,7 @@ def test_stale_reads_answer_from_a_listener_that_started_during_an_outage(trex):
 def test_a_certificate_opens_a_listeners_port(trex, site, ports):
     cluster, port = site.cluster, next(ports)
     own, server = (cluster.credentials(f"{each}-{port}") for each in ("app", "server"))
-    cluster.authority.issue(Grant("app", "writer", ("app/",)), own)
+    cluster.authority.issue(Grant("app", "writer", ("app/",), read_prefixes=("app/",)), own)
     cluster.authority.issue(Grant("server", "writer"), server, hosts=["127.0.0.1"])
     place = "--name", f"tls-{port}", "--dir", cluster.directory / f"tls-{port}", "--no-store"
     options = "--http", f"127.0.0.1:{port}", "--http-write", "--http-certificate", server
