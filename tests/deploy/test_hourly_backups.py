@@ -86,3 +86,14 @@ def test_the_backups_with_the_lowest_slots_are_deleted(folders, tmp_path, slots,
     ran = folders.run("trex-backup hourly 3")
     assert ran.returncode == 0, ran.stdout
     assert sorted(map(slot_of, (tmp_path / "hourly").iterdir())) == left
+
+
+@pytest.mark.parametrize(("count", "left"), [(1, [500]), (2, [20, 500]), (168, [10, 20, 500])])
+def test_old_backups_are_deleted_without_a_temporary_directory(folders, tmp_path, count, left):
+    """The CronJob's pod can write only to the volume. Not even root can create a file in /proc."""
+    write(tmp_path / "hourly" / name(2001), 10)
+    write(tmp_path / "hourly" / name(2002), 20)
+    write(tmp_path / "new", 500)
+    ran = folders.run(f"TMPDIR=/proc trex-backup hourly {count}")
+    assert ran.returncode == 0, ran.stdout
+    assert sorted(map(slot_of, (tmp_path / "hourly").iterdir())) == left
