@@ -208,7 +208,8 @@ class _Recovery:
             if given.slot < max(each.slot for each in seeds):
                 to_do(
                     f"There were later slots than those of {given.path}, and the newest data was "
-                    f"used. For that file's keys, run: trex snapshot restore {given.path}"
+                    "used. Only if you want to undo those later writes, run: "
+                    f"trex snapshot restore {given.path}"
                 )
         return status
 
