@@ -176,12 +176,6 @@ def why_not_wake(
             f"{why}, so the dormant recovery of voter {voter} is not needed. Format that voter, "
             f"and run `trex voters replace {voter}`"
         )
-    if rivals := _unasked_rivals(recovered, found):
-        return (
-            f"The cluster works, with these voters from before the recovery: {rivals}. Adding "
-            f"voters would make a second cluster. To keep the working one, stop voter {voter}. To "
-            "replace it, stop its voters, and repeat this command after 10 seconds"
-        )
     # It may have been abandoned long ago, and no comparison of data would stop it.
     if goes_back(dormancy_of(recovered)) and not go_back:
         return (
@@ -190,6 +184,12 @@ def why_not_wake(
             f"and run `trex voters replace {voter}`. If too few are left, see "
             "docs/recovery.md#abandon-a-recovery. To discard every later write instead, including "
             "those since the recovery was made, run `trex voters add` with --go-back"
+        )
+    if rivals := _unasked_rivals(recovered, found):
+        return (
+            f"The cluster works, with these voters from before the recovery: {rivals}. Adding "
+            f"voters would make a second cluster. To keep the working one, stop voter {voter}. To "
+            "replace it, stop its voters, and repeat this command after 10 seconds"
         )
     if not only_adds:
         return f"Voter {voter} holds a dormant recovery. Put it to use with `trex voters add` first"

@@ -11,7 +11,7 @@ __all__ = ["folders"]
 
 SEATS = [{"id": 1, "incarnation": "a", "host": "trex1"}]
 ROW = {"voter": 1, "incarnation": "a", "fixed": 9, "eras": {"now": {"seats": SEATS}}}
-ROW |= {"may_stop": True, "problems": [], "leads": True, "writes": True}
+ROW |= {"may_stop": True, "problems": [], "leads": True, "writes": True, "dormancy": None}
 TREX = """#!/bin/sh
 [ "$1" = status ] || {{ echo "went on to $1" >&2; exit 1; }}
 echo '{}'; echo "Two clusters" >&2; exit 3
