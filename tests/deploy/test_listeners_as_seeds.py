@@ -118,7 +118,8 @@ def test_a_listener_with_other_results_is_left_out(site):
 def test_a_listener_whose_voters_were_rebuilt_is_taken(site):
     directory = site.listener("a", encoded(seed(0, 60)), differs_since=60, other_history=True)
     (directory / "contradiction.json").write_text("{}")
-    assert site.slots()[0] == [60]
+    site.listener("of-0.15.0", encoded(seed(0, 70)), differs_since=70)
+    assert site.slots()[0] == [70, 60]
 
 
 def test_a_listener_that_cannot_be_merged_is_left_out(site):

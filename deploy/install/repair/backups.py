@@ -78,6 +78,7 @@ def of_listeners(directory: Path, others: Sequence[trex.Snapshot]) -> list[trex.
             saved.append(trex.verify(target))
         except RepairError as error:
             say(f"Continuing without the listener {name}, which may have later writes: {error}")
+            say(f"If {app} still has TRex 0.15.0, run `install_on {app}`, and repeat this command.")
     return _fitting(saved, others) if saved else []
 
 

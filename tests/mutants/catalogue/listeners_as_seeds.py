@@ -88,7 +88,7 @@ MUTANTS = (
         "rescue-without-the-only-copy",
         "a listener whose voters were rebuilt is not left out",
         _FOLLOWERS,
-        ' and not status.get("other_history")',
+        ' and status.get("other_history") is False',
         "",
         _SEEDS + "a_listener_whose_voters_were_rebuilt_is_taken",
     ),
