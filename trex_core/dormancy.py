@@ -152,7 +152,8 @@ def _is_own(status: Status) -> bool:
 
 def _unasked_rivals(recovered: Status, found: Collection[Status]) -> str:
     """The working voters that ``recovered`` reports; "" if the admin has reached any of them. That
-    voter's own status is newer than the report, which outlasts a majority by some seconds."""
+    voter's own status is newer than the report, which stays for some seconds after those voters
+    have lost their majority."""
     seats = filter(None, (each.seat for each in found))
     asked = {f"voter {seat.id} at {with_port(seat.host, seat.client_port)}" for seat in seats}
     return ", ".join(recovered.rivals) if asked.isdisjoint(recovered.rivals) else ""
